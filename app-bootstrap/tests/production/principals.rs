@@ -118,7 +118,7 @@ fn reports_a_verification_without_the_read_acl_until_it_is_acknowledged() {
     let acknowledged = deployment.run(
         "reconciliation acknowledge --destination shop-events --reference INC-1 --reason restart",
     );
-    assert!(acknowledged.contains("verification given up"), "{acknowledged}");
+    assert!(acknowledged.contains("Gave up the verification"), "{acknowledged}");
 
     wait_until("the deployment is healthy", || {
         let (exit_code, _) = deployment.output("status");

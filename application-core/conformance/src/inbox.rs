@@ -17,7 +17,7 @@ use crate::time::Time;
 use application_core::inbox::ports::Decisions;
 use application_core::inbox::ports::FailedAttempt;
 use application_core::inbox::ports::{
-    ApplyError, AttemptInfo, Consumer, HoldOutcome, Inbox, Later, Received, Record,
+    ApplyError, AttemptInfo, Consumer, DeadLetter, HoldOutcome, Inbox, Later, Received, Record,
 };
 use application_core::operator::ports::{HeldRecord, Hold, Refusal, ResumeRequest};
 use application_core::store::StoreError;
@@ -357,7 +357,7 @@ impl Inbox for FakeInbox {
 
     // The remaining methods are stubs: the fake keeps no dead letters, decisions or erasures.
 
-    async fn dead_lettered(&self, _record: &Record, _failure: &Trouble) -> Result<(), StoreError> {
+    async fn dead_lettered(&self, _: &Record, _: &DeadLetter) -> Result<(), StoreError> {
         Ok(())
     }
 

@@ -5,8 +5,40 @@
 
 use super::{About, Finding};
 use domain_core::severity::code;
+use std::time::Duration;
 
 impl Finding {
+    /// The advice for a problem whose cause a limited role may not see.
+    pub(crate) const HIDDEN_CAUSE: &str =
+        "The cause is outside your roles; ask an operator whose roles have no limits";
+
+    /// An event of a limited role waits because of a problem that the role may not see.
+    pub(crate) fn own_event_delayed(about: About, age: Duration) -> Self {
+        Self {
+            code: code::BACKLOG_AGE,
+            about,
+            stops: &[],
+            text: format!(
+                "an event has been pending for {} s. {}",
+                age.as_secs(),
+                Self::HIDDEN_CAUSE
+            ),
+        }
+    }
+
+    /// Events of a role that is limited to some tenants are not in their topic.
+    pub(crate) fn own_events_missing(about: About, events: u64) -> Self {
+        Self {
+            code: code::EVENTS_MISSING,
+            about,
+            stops: &[],
+            text: format!(
+                "missing events: {events}. They were committed but are not in the topic. An operator whose roles \
+                 cover all tenants can list and resend them"
+            ),
+        }
+    }
+
     /// No relay is live.
     pub(crate) fn no_relay(unresolved: u64) -> Self {
         Self {

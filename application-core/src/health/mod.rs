@@ -32,7 +32,7 @@ pub use progress::{DELIVERY_LIMIT, LaneHead};
 pub use readiness::Role;
 pub use report::{LaneReport, Level, LogEntry, Reason, Report};
 pub use state::HealthState;
-pub use subscription::SubscriptionHealth;
+pub use subscription::{MissingWorker, SubscriptionHealth};
 
 use crate::clock::Clock;
 use crate::relay::ports::{RelayBroker, RouteProblem};

@@ -7,7 +7,7 @@
 //! Invariant: none affects readiness, so a failing receiver restarts no process.
 
 use super::{About, Finding};
-use crate::inbox::ports::StallKind;
+use crate::inbox::ports::{DeadLetterTotal, NO_WORKER, StallKind};
 use domain_core::severity::code;
 use serde::Deserialize;
 
@@ -30,6 +30,11 @@ pub struct SubscriptionHealth {
     pub oldest_failure_seconds: Option<u64>,
     /// How long it has been paused.
     pub paused_seconds: Option<u64>,
+    /// Its contracts that have no running worker.
+    #[serde(default)]
+    pub missing_workers: Vec<MissingWorker>,
+    /// Its dead letters, if it has any.
+    pub dead_letters: Option<DeadLetterTotal>,
     /// The keys that have been failing for at least 5 and 15 minutes.
     keys_failing_5m: u64,
     keys_failing_15m: u64,
@@ -53,6 +58,17 @@ pub struct SubscriptionHealth {
     #[serde(default)]
     pub(super) unread: Vec<UnreadRange>,
     incidents: Vec<Incident>,
+}
+
+/// A contract for which no running worker has a handler.
+#[derive(Debug, Clone, Deserialize)]
+pub struct MissingWorker {
+    /// The contract, or `*` for all.
+    pub contract: String,
+    /// Since when it has had none, in microseconds since the Unix epoch.
+    pub since_micros: i64,
+    /// The time since then.
+    pub seconds: u64,
 }
 
 /// The events of the last 15 minutes.
@@ -105,6 +121,19 @@ impl SubscriptionHealth {
         self.keys_held > 0
     }
 
+    /// The topic of its latest dead letter, if that is known.
+    pub(crate) fn dead_letter_topic(&self) -> Option<&str> {
+        self.dead_letters.as_ref()?.latest.topic.as_deref()
+    }
+
+    /// The dead-letter topic in a sentence.
+    fn dead_letter_place(&self) -> String {
+        match self.dead_letter_topic() {
+            Some(topic) => format!("the dead-letter topic {topic}"),
+            None => "the dead-letter topic".to_owned(),
+        }
+    }
+
     /// Whether a member reports why it makes no progress.
     pub(super) fn is_stalled(&self) -> bool {
         self.stalls.iter().any(Option::is_some)
@@ -135,7 +164,8 @@ impl SubscriptionHealth {
         if rejected >= MANY_KEYS && rejected * APPLIED_PER_STUCK_RECORD >= applied {
             let text = format!(
                 "handlers have rejected {rejected} events in 15 minutes, while {applied} were applied. \
-                 They are in the dead-letter topic, so fix the cause and then replay it"
+                 They are in {}, so fix the cause and then replay it",
+                self.dead_letter_place()
             );
             return Some((code::SUBSCRIPTION_FAILING, text));
         }
@@ -179,8 +209,9 @@ impl SubscriptionHealth {
             code::DEAD_LETTER => (
                 code::DEAD_LETTER,
                 format!(
-                    "records sent to the dead-letter topic: {occurrences}, the latest for {detail}. Fix the cause and replay \
-                     that topic. This is reported until an hour after the last one"
+                    "records sent to {}: {occurrences}, the latest for {detail}. Fix the cause and replay \
+                     that topic. This is reported until an hour after the last one",
+                    self.dead_letter_place()
                 ),
             ),
             code::INBOX_KEEPS_ALL => (
@@ -193,9 +224,7 @@ impl SubscriptionHealth {
             ),
             code::WORKER_MISSING if self.paused_seconds.is_none() && !self.is_stalled() => (
                 code::WORKER_MISSING,
-                format!(
-                    "no running worker has a handler for {detail}, so new events would wait. Start one"
-                ),
+                format!("{NO_WORKER} {detail}, so new events would wait. Start one"),
             ),
             code::SLOW_KEY if self.paused_seconds.is_none() => (
                 code::SLOW_KEY,

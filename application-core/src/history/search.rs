@@ -5,7 +5,8 @@
 
 use super::History;
 use crate::history::ports::search::{
-    Compensations, ConsumerOutcome, ErasedEvents, EventQuery, EventSearch, FoundPage, TailBatch,
+    Compensations, ConsumerOutcome, ErasedEvents, EventQuery, EventSearch, FoundPage,
+    PausedAggregate, TailBatch,
 };
 use crate::operator::access::{may_read, narrowed};
 use crate::operator::ports::{HeldRecord, PageRequest};
@@ -89,20 +90,42 @@ impl History {
         }
     }
 
-    /// The type and id of the aggregates with these paused ordering keys, as far as they are known.
-    /// Empty for a limited principal.
+    /// The aggregates with these ordering keys, which are or were paused, as far as they are known
+    /// and the principal may see them.
     pub async fn paused_aggregates(
         &self,
         principal: &Principal,
         keys: &[&str],
-    ) -> Result<BTreeMap<String, String>, Denial> {
+    ) -> Result<BTreeMap<String, PausedAggregate>, Denial> {
         may_read(principal)?;
-        match self.search.as_deref() {
-            Some(search) if !principal.is_limited() && !keys.is_empty() => {
-                Ok(search.paused_aggregates(keys).await?)
-            }
-            _ => Ok(BTreeMap::new()),
+        let Some(search) = self.search.as_deref().filter(|_| !keys.is_empty()) else {
+            return Ok(BTreeMap::new());
+        };
+
+        let mut aggregates = search.paused_aggregates(keys).await?;
+        aggregates.retain(|_, aggregate| {
+            principal.destinations.covers(&aggregate.destination)
+                && principal.tenants.covers(&aggregate.tenant)
+        });
+        Ok(aggregates)
+    }
+
+    /// The ordering keys of the paused aggregates that have no waiting event, and that the
+    /// principal may see.
+    pub async fn idle_pauses(&self, principal: &Principal) -> Result<Vec<String>, Denial> {
+        may_read(principal)?;
+        let Some(search) = self.search.as_deref() else {
+            return Ok(Vec::new());
+        };
+
+        let keys = search.idle_pauses().await?;
+        if !principal.is_limited() {
+            return Ok(keys);
         }
+
+        // An ordering key does not reveal its destination or tenant, but its aggregate does.
+        let keys = Vec::from_iter(keys.iter().map(String::as_str));
+        Ok(self.paused_aggregates(principal, &keys).await?.into_keys().collect())
     }
 
     /// The event that was recently published at a record's offset. `None` for a limited principal.

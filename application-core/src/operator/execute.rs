@@ -214,6 +214,17 @@ async fn make_changes<T: ActionTransaction>(
     let approved = context.approval.is_some();
     match action {
         Action::Dispose(request) => dispose(tx, request, approved).await,
+        Action::Pause { pause: pause @ PauseTarget::Aggregate(key), paused: true } => {
+            require_change(tx.set_paused(pause, true).await)?;
+
+            // The audit log is permanent, so it refers to an event instead of naming the aggregate.
+            // Erasing the event then removes the name.
+            let mut outcome = action.facts();
+            if let Some(position) = tx.event_of_pause(key).await.map_err(StoreFailed)? {
+                outcome["eventPosition"] = position.into();
+            }
+            Ok(Report::Outcome(outcome))
+        }
         Action::Pause { pause, paused } => require_change(tx.set_paused(pause, *paused).await),
         Action::Admission { frozen, .. } => require_change(tx.set_frozen(*frozen).await),
         Action::Epoch { expected, authority, .. } => switch_epoch(tx, *expected, *authority).await,

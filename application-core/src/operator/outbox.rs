@@ -8,7 +8,7 @@
 //! `seen` reads an event, and fails with `Denial::Unknown` if the principal may not see it.
 //! `SecondOperator`'s `other_than` names the operator whom the principal must not be.
 
-use super::access::{covers_destination, may_read, within_reach};
+use super::access::{covers_destination, may_read, require, within_reach};
 use super::action::{Action, Requirements, submit};
 use super::approval::ApprovalClass;
 use super::ports::{
@@ -51,17 +51,22 @@ impl Operators {
         Ok(submit(self, principal, &request.id, request.why, &action).await??)
     }
 
-    /// Checks that the principal may see the event of a disposition, and its compensating event.
+    /// Checks that the event of a disposition, and its compensating event, are within the
+    /// principal's reach. The permission to dispose is enough to learn that they exist.
     async fn check_visible(
         &self,
         principal: &Principal,
         request: &DispositionRequest,
     ) -> Result<(), Denial> {
-        self.seen(principal, &request.event_id).await?;
+        if !principal.may(Permission::Read) {
+            require(principal, &[Permission::Dispose])?;
+        }
+
+        self.event_in_reach(principal, &request.event_id).await?;
         let Some(compensating) = &request.compensating_event else {
             return Ok(());
         };
-        match self.seen(principal, compensating).await {
+        match self.event_in_reach(principal, compensating).await {
             Err(Denial::Unknown) => Err(Refusal::NoCompensation.into()),
             other => other.map(drop),
         }

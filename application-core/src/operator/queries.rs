@@ -3,13 +3,13 @@
 //! may see, and is `None` if there is no restriction.
 
 use super::access::{authorize, may_read, may_read_all, narrowed, within_reach};
-use super::{Denial, Operators, Principal};
+use super::{Denial, Operators, Principal, Reach};
 use crate::inbox::ports::ReplayStatus;
 use crate::operator::ports::failures::FailingField;
 use crate::operator::ports::notes::EventNotes;
 use crate::operator::ports::{
     AuditFilter, BulkStatus, EventDetails, EventHistory, Filter, Group, Groups, HeldRecord, Hold,
-    Minute, OutboxStatus, Page, PauseTarget,
+    Minute, Page,
 };
 use domain_core::audit::AuditRow;
 use domain_core::failure::FailureClass;
@@ -20,15 +20,23 @@ impl Operators {
     /// An event's details.
     ///
     /// # Errors
-    /// [`Denial::Unknown`] if the event does not exist, or the principal may not see it.
+    /// [`Denial::Unknown`] if the event does not exist, or is outside the principal's destinations
+    /// and tenants.
     pub async fn seen(
         &self,
         principal: &Principal,
         event_id: &EventId,
     ) -> Result<EventDetails, Denial> {
-        if !principal.may(Permission::Read) {
-            return Err(Denial::Unknown);
-        }
+        may_read(principal)?;
+        self.event_in_reach(principal, event_id).await
+    }
+
+    /// Like [`Self::seen`], for a caller that has checked a permission itself.
+    pub(super) async fn event_in_reach(
+        &self,
+        principal: &Principal,
+        event_id: &EventId,
+    ) -> Result<EventDetails, Denial> {
         let event = self.view.event_details(event_id).await?;
         let visible = |event: &EventDetails| {
             principal.destinations.covers(&event.destination)
@@ -47,7 +55,18 @@ impl Operators {
         event_id: &EventId,
     ) -> Result<(EventDetails, EventHistory), Denial> {
         let event = self.seen(principal, event_id).await?;
-        Ok((event, self.view.history(event_id).await?))
+        let mut history = self.view.history(event_id).await?;
+
+        // Tenants share batches, and may share a record key.
+        if principal.tenants != Reach::All {
+            history.attempts.retain(|attempt| !attempt.end.may_blame_another_event());
+            if let Some(blocker) = &history.waits_for {
+                let blocker = self.view.event_details(blocker).await?;
+                let is_own = blocker.is_some_and(|event| principal.tenants.covers(&event.tenant));
+                history.waits_for.take_if(|_| !is_own);
+            }
+        }
+        Ok((event, history))
     }
 
     /// The legal hold and the failures of an event from [`Self::seen`].
@@ -130,9 +149,7 @@ impl Operators {
         principal: &Principal,
         bulk: &CommandId,
     ) -> Result<BulkStatus, Denial> {
-        if !principal.may(Permission::Read) {
-            return Err(Denial::Unknown);
-        }
+        may_read(principal)?;
         let status = self.view.bulk(bulk).await?.filter(|bulk| is_visible(principal, bulk));
         status.ok_or(Denial::Unknown)
     }
@@ -162,33 +179,15 @@ impl Operators {
         Ok(self.view.audit(filter, from, limit).await?)
     }
 
-    /// The outbox's status, with the failed events and pauses that the principal may see.
-    /// Counting stops at `count_limit`.
-    pub async fn outbox_status(
-        &self,
-        principal: &Principal,
-        count_limit: u64,
-    ) -> Result<OutboxStatus, Denial> {
-        may_read(principal)?;
-        let mut status = self.view.outbox(count_limit).await?;
-        if principal.is_limited() {
-            self.count_visible_failures(principal, &mut status).await?;
-        }
-        status.pauses.retain(|pause| match pause {
-            PauseTarget::Everything => true,
-            PauseTarget::Destination(destination) => principal.destinations.covers(destination),
-            // An ordering key does not reveal its destination or tenant.
-            PauseTarget::Aggregate(_) => !principal.is_limited(),
-        });
-        Ok(status)
-    }
-
     /// The whole outbox's recent throughput, per minute.
+    ///
+    /// # Errors
+    /// [`Denial::Beyond`] for a limited principal, because it mixes destinations and tenants.
     pub async fn minutes(
         &self,
         principal: &Principal,
     ) -> Result<[Minute; Minute::REPORTED], Denial> {
-        may_read(principal)?;
+        may_read_all(principal)?;
         Ok(self.view.minutes().await?)
     }
 

@@ -5,7 +5,6 @@ use super::access::{may_read, narrowed};
 use super::ports::scheduled::{ScheduleFilter, SchedulePage, ScheduledEvent};
 use super::{Denial, Operators, Principal};
 use domain_core::identity::EventId;
-use domain_core::permission::Permission;
 
 impl Operators {
     /// The matching scheduled events of the principal's destinations and tenants.
@@ -38,9 +37,6 @@ impl Operators {
         principal: &Principal,
         event_id: &EventId,
     ) -> Result<ScheduledEvent, Denial> {
-        if !principal.may(Permission::Read) {
-            return Err(Denial::Unknown);
-        }
         let filter =
             ScheduleFilter { event: Some(event_id.to_string()), ..ScheduleFilter::default() };
         let mut found = self.scheduled_events(principal, filter, 1).await?;

@@ -274,10 +274,10 @@ fn consumer_steps(
     filter: &str,
 ) -> Option<Vec<Step>> {
     let name = finding.subscription.as_deref().unwrap_or_default();
-    let has_held_keys = snapshot
-        .health
-        .iter()
-        .any(|subscription| subscription.name == name && subscription.has_held_keys());
+    let health = snapshot.health.iter().find(|subscription| subscription.name == name);
+    let has_held_keys = health.is_some_and(|health| health.has_held_keys());
+    let dead_letter_topic =
+        health.and_then(|health| health.dead_letter_topic()).unwrap_or("DEAD_LETTER_TOPIC");
 
     Some(match finding.code.as_str() {
         code::RECORDS_HELD => {
@@ -308,7 +308,7 @@ fn consumer_steps(
             "once the reason for the pause is gone",
         )],
         code::DEAD_LETTER => vec![step(
-            format_args!("replay count {name} --topic DEAD_LETTER_TOPIC {AUDIT_FLAGS}"),
+            format_args!("replay count {name} --topic {dead_letter_topic} {AUDIT_FLAGS}"),
             "previews their replay",
         )],
         code::NOTHING_MATCHED => vec![step("config show", "shows its contracts and types")],

@@ -7,11 +7,12 @@
 use crate::health::jobs::Depth;
 use crate::health::{About, Finding, SubscriptionHealth};
 use crate::store::StoreError;
-use domain_core::identity::ClaimToken;
+use domain_core::identity::{ClaimToken, LogicalDestinationId, TenantScope};
 use domain_core::instant::DatabaseInstant;
 use domain_core::severity::code;
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
+use std::time::Duration;
 
 /// Each method MAY fail with any [`StoreError`].
 #[async_trait::async_trait]
@@ -27,12 +28,37 @@ pub trait StatusStore: Send + Sync {
     /// Reads the deployment. The cost MUST NOT grow with the number of events.
     async fn deployment(&self) -> Result<Deployment, StoreError>;
 
+    /// The unresolved and missing events of some destinations and tenants, where `None` matches
+    /// all. It MAY examine only the oldest events of those destinations.
+    async fn own_events(
+        &self,
+        destinations: Option<&[LogicalDestinationId]>,
+        tenants: Option<&[TenantScope]>,
+    ) -> Result<Vec<OwnEvents>, StoreError>;
+
     /// The failures and the pause of each subscription, by name.
     async fn subscription_health(&self) -> Result<Vec<SubscriptionHealth>, StoreError>;
 
     /// The finding for harmful changes to the store's tables, with the store's time. It MUST NOT
     /// depend on the rows that those changes can hide.
     async fn changed_schema(&self) -> Result<Option<(Finding, DatabaseInstant)>, StoreError>;
+}
+
+/// The events that some tenants have in one destination.
+#[derive(Debug, Clone)]
+pub struct OwnEvents {
+    /// The destination.
+    pub destination: LogicalDestinationId,
+    /// Events that are neither delivered nor resolved by an operator.
+    pub unresolved: u64,
+    /// When the oldest of them was appended.
+    pub oldest: Option<DatabaseInstant>,
+    /// Those that only wait to be sent.
+    pub pending: u64,
+    /// The age of the oldest pending event; zero if there is none.
+    pub pending_for: Duration,
+    /// Events that reconciliation has not found in the topic.
+    pub missing: u64,
 }
 
 /// A process that runs a relay.

@@ -8,6 +8,7 @@ use super::snapshot::Snapshot;
 use crate::BrokerKind;
 use crate::health::{About, Finding, SubscriptionHealth, progress, routes};
 use crate::history::ports::reconciliation::Stall;
+use crate::inbox::ports::NO_WORKER;
 use crate::jobs::{backlog, reconciliation};
 use crate::operator::ports::SubscriptionStatus;
 use crate::relay::ports::{RouteProblem, RouteProblemKind};
@@ -71,7 +72,10 @@ pub(super) fn of(snapshot: &Snapshot, local: Vec<ReportedFinding>) -> Vec<Proble
     let relays = &snapshot.deployment.inventory.relays;
     let mut reported = local;
     reported.extend(relays.iter().flat_map(|relay| relay.findings.clone()));
-    let findings = merge(&reported, derived(snapshot));
+    let mut findings = merge(&reported, derived(snapshot));
+    for finding in &mut findings {
+        finding.seconds = seconds_without_worker(finding, snapshot).unwrap_or(finding.seconds);
+    }
 
     let problem = |finding: &ReportedFinding| Problem {
         summary: advice::summary(finding, snapshot),
@@ -106,6 +110,15 @@ fn merge(reported: &[ReportedFinding], from_store: Vec<ReportedFinding>) -> Vec<
         }
     }
     findings
+}
+
+/// The age of a finding about a missing worker, which the store knows. A relay's own count starts
+/// again when it restarts, when the finding changes its code, and with each event of another
+/// contract.
+fn seconds_without_worker(finding: &ReportedFinding, snapshot: &Snapshot) -> Option<u64> {
+    let name = finding.subscription.as_ref().filter(|_| finding.text.contains(NO_WORKER))?;
+    let health = snapshot.health.iter().find(|health| health.name == *name)?;
+    health.missing_workers.iter().map(|missing| missing.seconds).max()
 }
 
 /// The findings that the store's data shows, without any report from a relay.

@@ -9,7 +9,7 @@ use application_core::inbox::consume::{Consume, Observation, Observer, Reading, 
 use application_core::inbox::ports::Decisions;
 use application_core::inbox::ports::FailedAttempt;
 use application_core::inbox::ports::{
-    ApplyError, AttemptInfo, HoldOutcome, Inbox, Received, Record,
+    ApplyError, AttemptInfo, DeadLetter, HoldOutcome, Inbox, Received, Record,
 };
 use application_core::store::StoreError;
 use async_trait::async_trait;
@@ -33,7 +33,7 @@ mock! {
         async fn released(&self, topic: &str, partition: i32) -> Result<Vec<Record>, StoreError>;
         async fn forget(&self, older_than: Duration, most: u32) -> Result<u64, StoreError>;
         async fn attempt(&self, event: &Arc<Received>, info: AttemptInfo) -> Result<Answer, FailedAttempt>;
-        async fn dead_lettered(&self, record: &Record, failure: &Trouble) -> Result<(), StoreError>;
+        async fn dead_lettered(&self, record: &Record, letter: &DeadLetter) -> Result<(), StoreError>;
         async fn decisions(&self, topic: &str, partition: i32) -> Result<Decisions, StoreError>;
         async fn erased(&self, records: &[Record]) -> Result<Vec<bool>, StoreError>;
     }
@@ -43,6 +43,7 @@ mock! {
     DeadLetters {}
     #[async_trait]
     impl DeadLetters for DeadLetters {
+        fn topic(&self) -> &str;
         async fn send(&self, record: &Record, failure: &Trouble, failing_for: Duration) -> Result<(), BrokerError>;
         fn failing(&self, record: &Record);
     }
@@ -119,6 +120,7 @@ impl Ports {
     fn consume_one_record(mut self) -> Result<(), StoreError> {
         self.inbox.expect_erased().returning(|records| Ok(vec![false; records.len()]));
         self.inbox.expect_dead_lettered().returning(|_, _| Ok(()));
+        self.dead_letters.expect_topic().return_const("dead".to_owned());
         self.dead_letters.expect_failing().return_const(());
 
         let event = Arc::new(event("event-1", "order-1", OFFSET));

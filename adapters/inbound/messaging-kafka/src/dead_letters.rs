@@ -153,6 +153,10 @@ fn identity(cluster: &str, consumer: &Consumer, record: &Record) -> String {
 
 #[async_trait::async_trait]
 impl DeadLetters for DeadLetterTopic {
+    fn topic(&self) -> &str {
+        &self.topic
+    }
+
     /// Notes when a batch first stopped at this record, for its dead letter's header.
     fn failing(&self, record: &Record) {
         let mut failing = lock(&self.failing);

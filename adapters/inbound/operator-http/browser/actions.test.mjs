@@ -176,7 +176,7 @@ test("a retry says that it is only queued, and that the subscription is paused",
   await page.getByLabel(`Select ${record}`).check();
   await page.getByRole("button", { name: "Retry selected" }).click();
   await submit(page, "Retry selected");
-  assert.match(await text(), /Queued for retry\.\s+warning: the subscription is paused/);
+  assert.match(await text(), /Queued for retry\.\s+Warning: the subscription is paused/);
   assert.match(run("inbox", "retry", record, ...WHY), /queued for retry[^]*the subscription is paused/);
 
   rejecting = false;

@@ -53,6 +53,10 @@ export const appendPayload = (order, payload) =>
 /** Appends an order's event, with a valid or an invalid payload. */
 export const append = (order, good = true) => appendPayload(order, { customer: "Ada", total: good ? "1" : 1, lines: [] });
 
+/** Appends an event with an invalid payload to a tenant's order. */
+export const appendInvalidFor = (tenant, order) =>
+  sql(url, `SELECT countersign.append('shop.order.placed', '${order}', '{}', tenant_id => '${tenant}')`);
+
 /** Schedules events of an order for the year 2100. */
 export const schedule = (order, count) =>
   sql(url, `SELECT countersign.schedule('2100-01-01 00:00Z', 'shop.order.placed', '${order}', '{}') FROM generate_series(1, ${count})`);

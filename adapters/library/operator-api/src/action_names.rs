@@ -49,3 +49,14 @@ pub fn in_words(stored: &str) -> String {
     }
     words
 }
+
+/// The stored names that [`in_words`] may have turned into these words, in any case.
+pub fn stored_as(words: &str) -> Vec<String> {
+    let descriptors = ActionKind::ALL.iter().map(|kind| kind.descriptor());
+    let known = WORDS.iter().copied().chain(descriptors.map(|action| (action.name, action.title)));
+    let matching = known.filter(|(_, title)| title.eq_ignore_ascii_case(words));
+
+    let mut names = Vec::from_iter(matching.map(|(name, _)| name.to_owned()));
+    names.push(words.to_lowercase().replace(' ', "_"));
+    names
+}

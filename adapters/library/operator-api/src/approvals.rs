@@ -15,15 +15,17 @@ use utoipa::ToSchema;
 #[serde(deny_unknown_fields, default)]
 #[schema(as = AuditQuery)]
 pub struct AuditSearch {
-    /// Only rows about this subject: an event id, ordering key, destination, bulk action id or `outbox`.
+    /// Only rows about this subject: an event id, ordering key, destination, bulk action id or `outbox`. With
+    /// `outbox:read`, also the id of an aggregate that has stored events, alone or after its type and a space.
     #[serde(skip_serializing_if = "Option::is_none")]
-    #[schema(max_length = 200)]
+    #[schema(max_length = 512)]
     pub subject: Option<String>,
     /// Only actions by this principal.
     #[serde(skip_serializing_if = "Option::is_none")]
     #[schema(max_length = 200)]
     pub operator: Option<String>,
-    /// Only this action: a row's `act`, such as `denied`, or the name of a command, such as `skip` or `requeue`.
+    /// Only this action: a row's `act`, such as `denied`, its label in the console, such as `Pause publishing`, or the
+    /// name of a command, such as `skip` or `requeue`.
     #[serde(skip_serializing_if = "Option::is_none")]
     #[schema(max_length = 200)]
     pub action: Option<String>,

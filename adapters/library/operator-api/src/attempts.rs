@@ -1,7 +1,7 @@
 //! Records in backoff, and the failed attempts of a stored record.
 
 use crate::records::RecordCounts;
-use crate::timestamp;
+use crate::{tenant, timestamp};
 use application_core::operator::ports::{PendingRetry, RetryDetails};
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
@@ -54,6 +54,9 @@ pub struct RetryLine {
 pub struct RecordDetails {
     /// The aggregate's type, a space and its id, if the record names one.
     pub aggregate: Option<String>,
+    /// The event's tenant, if it has one.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub tenant: Option<String>,
     /// Its contract, followed by `.vN` if the version is known.
     #[serde(default)]
     pub contract: Option<String>,
@@ -93,10 +96,18 @@ impl std::fmt::Debug for FailedAttempt {
     }
 }
 
+impl RecordDetails {
+    /// The aggregate with its tenant.
+    pub fn aggregate_name(&self) -> Option<String> {
+        Some(tenant::qualify(self.aggregate.as_ref()?, self.tenant.as_deref()))
+    }
+}
+
 impl From<RetryDetails> for RecordDetails {
     fn from(details: RetryDetails) -> Self {
         Self {
             aggregate: details.aggregate,
+            tenant: details.tenant.filter(|name| tenant::named(name).is_some()),
             contract: details.contract,
             in_outbox: details.in_outbox,
             failures: FailedAttempts::from_stored(&details.failures).attempts,
@@ -140,6 +151,12 @@ impl FailedAttempts {
             }
         });
         Self { attempts: attempts.collect() }
+    }
+
+    /// Whether the latest attempt that was answered is a worker's.
+    pub fn are_from_worker(&self) -> bool {
+        let answered = self.attempts.iter().rfind(|attempt| attempt.status.is_some());
+        answered.is_some_and(FailedAttempt::is_from_worker)
     }
 }
 

@@ -5,10 +5,14 @@
 use crate::action_names::in_words;
 use crate::approvals::Approval;
 use crate::timestamp;
+use crate::view::PauseLine;
 use domain_core::audit::{AuditEntry, AuditRow};
 use domain_core::hashing::Sha256Digest;
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
+
+/// The start of a denial's title.
+pub const DENIED_PREFIX: &str = "Denied: ";
 
 /// A page of the audit log.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
@@ -21,6 +25,10 @@ pub struct AuditPage {
     /// One entry for each row that has an approval of either kind.
     #[serde(default)]
     pub approvals: Vec<Approval>,
+    /// The aggregates of the subjects that are the ordering keys of pauses. They are read from stored events, so an
+    /// erased aggregate is absent. The caller needs `outbox:read` as well.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub aggregates: Vec<PauseLine>,
 }
 
 /// An audit row. Its seal chains it to all earlier rows.
@@ -101,7 +109,7 @@ impl AuditLine {
     /// The action in words. A denial names what was attempted.
     pub fn title(&self) -> String {
         match self.denial() {
-            Some(denial) => format!("Denied: {}", in_words(&denial.attempted)),
+            Some(denial) => format!("{DENIED_PREFIX}{}", in_words(&denial.attempted)),
             None => in_words(&self.act),
         }
     }
@@ -129,6 +137,11 @@ impl AuditLine {
 }
 
 impl AuditPage {
+    /// The pause that a row is about, if its aggregate is known.
+    pub fn pause(&self, row: &AuditLine) -> Option<&PauseLine> {
+        self.aggregates.iter().find(|pause| pause.name == row.subject)
+    }
+
     /// The approval of the row with this number.
     pub fn approval(&self, number: i64) -> Option<&Approval> {
         self.approvals.iter().find(|approval| approval.number == number)

@@ -17,7 +17,7 @@ const NOTHING_MATCHES: &str = "No event or stored record matches, so this erasur
 requests! {
     /// Previews an erasure. It needs `aggregate`, `tenant` or both. Its `erasureId` is the `Idempotency-Key`.
     EraseRequest {
-        /// The aggregate's id, without its type.
+        /// The aggregate's id, or its type, a space and its id.
         #[serde(default, skip_serializing_if = "Option::is_none")]
         #[schema(max_length = 256)]
         aggregate: Option<String>,

@@ -4,7 +4,8 @@
 
 use crate::action_names::in_words;
 use crate::approvals::Approval;
-use crate::attempts::RecordDetails;
+use crate::attempts::{FailedAttempt, FailedAttempts, RecordDetails};
+use crate::dead_letters::DeadLetterLine;
 use crate::scheduled::ScheduledLine;
 use crate::schema::{one_of, query_parameters, sort_orders};
 use crate::timestamp;
@@ -219,7 +220,8 @@ pub struct SubscriptionDelivery {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub at: Option<String>,
     /// The latest failure, if it is retrying, held or dead-lettered. With `NOT_RECORDED`, it is `NOT_SUBSCRIBED` if the
-    /// subscription does not accept the event's contract, or `NOT_PUBLISHED` if the event is skipped or compensated.
+    /// subscription does not accept the event's contract, `NOT_PUBLISHED` if the event is skipped or compensated, or
+    /// `NOT_PUBLISHED_YET` if it is pending or has failed in the outbox.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub reason: Option<String>,
     /// The stored record's id, for the inbox routes, while it is retrying, held or blocked.
@@ -234,6 +236,13 @@ pub struct SubscriptionDelivery {
     /// The stored record's details. Only an event's timeline has them, and not for a limited principal.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub details: Option<RecordDetails>,
+    /// The failed attempts of records that are no longer stored, oldest first, without their excerpts. Only an event's timeline
+    /// has them.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub past_attempts: Vec<FailedAttempt>,
+    /// The event's latest dead letter, even if a replay has applied it since.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub dead_letter: Option<DeadLetterLine>,
 }
 
 /// An erasure that removed events.
@@ -350,6 +359,8 @@ impl From<&ConsumerOutcome> for SubscriptionDelivery {
             attempts: outcome.attempts,
             retry_at: outcome.retry_at.map(timestamp::format),
             details: None,
+            past_attempts: Vec::new(),
+            dead_letter: outcome.past.dead_letter.as_ref().map(Into::into),
         }
     }
 }
@@ -374,6 +385,17 @@ impl SubscriptionDelivery {
         self.state == Consumption::NotRecorded.as_str()
             && self.reason.as_deref() == Some("NOT_PUBLISHED")
     }
+
+    /// Whether there is no outcome because the broker has not acknowledged the event so far.
+    pub fn awaits_publication(&self) -> bool {
+        self.state == Consumption::NotRecorded.as_str()
+            && self.reason.as_deref() == Some("NOT_PUBLISHED_YET")
+    }
+
+    /// The event's dead letter, unless a replay has delivered it or tried to.
+    pub fn current_dead_letter(&self) -> Option<&DeadLetterLine> {
+        self.dead_letter.as_ref().filter(|_| self.state == Consumption::DeadLettered.as_str())
+    }
 }
 
 /// The state in words, with its reason.
@@ -385,6 +407,10 @@ impl fmt::Display for SubscriptionDelivery {
 
         if self.is_unpublished() {
             return out.write_str("not published, because an operator skipped or replaced it");
+        }
+
+        if self.awaits_publication() {
+            return out.write_str("not published yet");
         }
 
         out.write_str(match Consumption::from_name(&self.state) {
@@ -431,22 +457,30 @@ fn timed_entry(at: DatabaseInstant, stage: &str, what: String, by: Option<String
     (at, entry)
 }
 
-/// A subscription's failed attempts, followed by its current state.
+/// A subscription's failed attempts and its dead letter, followed by its current state.
 fn subscription_steps(
     delivery: &SubscriptionDelivery,
     outcome_at: Option<DatabaseInstant>,
 ) -> Vec<TimedEntry> {
     let step = |at, what| timed_entry(at, "subscription", what, Some(delivery.name()));
-    let mut steps = Vec::new();
+    let failure = |attempt: &FailedAttempt| {
+        Some(step(timestamp::parse(&attempt.at)?, format!("attempt failed: {}", attempt.reason)))
+    };
 
-    // The current state must sort after the attempts that led to it.
-    let mut latest = outcome_at;
-    for attempt in delivery.details.iter().flat_map(|details| &details.failures) {
-        let at = timestamp::parse(&attempt.at);
-        steps.extend(at.map(|at| step(at, format!("attempt failed: {}", attempt.reason))));
-        latest = latest.max(at);
+    let mut steps = Vec::from_iter(delivery.past_attempts.iter().filter_map(failure));
+    if let Some(letter) = &delivery.dead_letter {
+        let what = format!("dead-lettered {}", letter.cause_and_topic());
+        steps.extend(timestamp::parse(&letter.at).map(|at| step(at, what)));
+    }
+    if delivery.current_dead_letter().is_some() {
+        return steps;
     }
 
+    // The current state must sort after the attempts that led to it.
+    let stored = delivery.details.iter().flat_map(|details| &details.failures);
+    let stored = Vec::from_iter(stored.filter_map(failure));
+    let latest = stored.iter().map(|(at, _)| *at).max().max(outcome_at);
+    steps.extend(stored);
     steps.extend(latest.map(|at| step(at, delivery.to_string())));
     steps
 }
@@ -519,6 +553,7 @@ impl EventDetails {
             let mut delivery = SubscriptionDelivery::from(outcome);
             let stored = delivery.record.as_ref().and_then(|id| records.remove(id));
             delivery.details = stored.map(Into::into);
+            delivery.past_attempts = FailedAttempts::from_stored(&outcome.past.attempts).attempts;
             steps.extend(subscription_steps(&delivery, outcome.at));
             subscriptions.push(delivery);
         }

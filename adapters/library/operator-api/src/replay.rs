@@ -47,12 +47,24 @@ pub struct ReplayLine {
     /// How many of them it has delivered, once it is `DONE`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub delivered: Option<u64>,
-    /// The matching events that it ignores because they were applied or skipped before. Absent if there are none.
+    /// The matching events that it ignores because they were applied before. Absent if there are none.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub ignored_as_applied: Option<IgnoredEvents>,
     /// The matching events that it ignores because they were erased. Absent if there are none.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub ignored_as_erased: Option<IgnoredEvents>,
+    /// The matching events that it ignores because an operator skipped them. Absent if there are none.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub ignored_as_skipped: Option<IgnoredEvents>,
+    /// The matching events that were held for an operator when they were counted. Absent if there are none, and once it has ended.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub held: Option<IgnoredEvents>,
+    /// Likewise, those that were in backoff.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub retrying: Option<IgnoredEvents>,
+    /// Likewise, those that had to wait behind a held or retrying record of their key.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub blocked: Option<IgnoredEvents>,
     /// The number of records still to be read. Absent until the replay starts.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub left: Option<u64>,
@@ -175,14 +187,21 @@ impl ReplayLine {
         // The events that the lines explain. It stays `None` until the replay is done.
         let mut accounted = self.delivered;
         for (cause, ignored) in [
-            ("already applied (--reprocess applies them again)", &self.ignored_as_applied),
-            ("erased", &self.ignored_as_erased),
+            (
+                "ignored as already applied (reprocessing applies them again)",
+                &self.ignored_as_applied,
+            ),
+            ("ignored as skipped by an operator", &self.ignored_as_skipped),
+            ("ignored as erased", &self.ignored_as_erased),
+            ("held until an operator retries or skips them", &self.held),
+            ("already being retried", &self.retrying),
+            ("blocked behind a held or retrying record of their key", &self.blocked),
         ] {
             if let Some(IgnoredEvents { count, event_ids }) = ignored {
                 // A record that cannot be decoded may have any characters in its id.
                 let ids = event_ids.join(", ").escape_debug().to_string();
                 let more = if *count > event_ids.len() as u64 { ", …" } else { "" };
-                lines.push(format!("ignored as {cause}: {count} ({ids}{more})"));
+                lines.push(format!("{cause}: {count} ({ids}{more})"));
                 accounted = accounted.map(|accounted| accounted + count);
             }
         }
@@ -190,7 +209,7 @@ impl ReplayLine {
         let rest = self.matched.zip(accounted).map(|(all, known)| all.saturating_sub(known));
         lines.extend(
             rest.filter(|rest| *rest > 0)
-                .map(|rest| format!("skipped, dead-lettered or no longer in the topic: {rest}")),
+                .map(|rest| format!("dead-lettered or no longer in the topic: {rest}")),
         );
         lines
     }
@@ -209,18 +228,21 @@ impl From<ReplayStatus> for ReplayLine {
         let is_done = status.state == BulkState::Done;
         // The matching events by what becomes of them: delivered, undelivered or ignored.
         let fates = status.fates.as_ref();
+        let preview = fates.filter(|_| !is_done && status.state != BulkState::Cancelled);
         let ignored = |ignored: &Ignored| {
             (ignored.count > 0)
                 .then(|| IgnoredEvents { count: ignored.count, event_ids: ignored.ids.clone() })
         };
 
         Self {
-            to_deliver: fates
-                .filter(|_| !is_done && status.state != BulkState::Cancelled)
-                .map(|fates| fates.undelivered),
+            to_deliver: preview.map(|fates| fates.undelivered),
             delivered: fates.filter(|_| is_done).map(|fates| fates.delivered),
             ignored_as_applied: fates.and_then(|fates| ignored(&fates.applied)),
             ignored_as_erased: fates.and_then(|fates| ignored(&fates.erased)),
+            ignored_as_skipped: fates.and_then(|fates| ignored(&fates.skipped)),
+            held: preview.and_then(|fates| ignored(&fates.held)),
+            retrying: preview.and_then(|fates| ignored(&fates.retrying)),
+            blocked: preview.and_then(|fates| ignored(&fates.blocked)),
             id: status.id.to_string(),
             consumer: status.consumer.to_string(),
             topic: status.topic,

@@ -4,8 +4,9 @@
 //! backoff or *held* for an operator. A *receipt* is the inbox's row for an applied event.
 
 use crate::attempts::RetryLine;
+use crate::dead_letters::DeadLetterCount;
 use crate::timestamp;
-use application_core::health::SubscriptionHealth;
+use application_core::health::{MissingWorker, SubscriptionHealth};
 use application_core::operator::ports::{LatestReceipt, SubscriptionStatus};
 use domain_core::instant::DatabaseInstant;
 use domain_core::severity::code;
@@ -93,6 +94,12 @@ pub struct SubscriptionLine {
     /// Whether it has the problem `DELIVERY_RETRIED` or `SUBSCRIPTION_FAILING`.
     #[serde(default)]
     pub failing: bool,
+    /// Its contracts that have no running worker, whatever its state. Absent if there are none.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub missing_workers: Vec<MissingWorkerLine>,
+    /// The records that it has sent to its dead-letter topic. Absent if there are none.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub dead_letters: Option<DeadLetterCount>,
     /// Records that it read and filtered out, because it does not subscribe to their contract or type. The deployment's
     /// status does not have it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
@@ -103,12 +110,41 @@ pub struct SubscriptionLine {
     pub possible_loss: Option<String>,
 }
 
+/// A contract for which no running worker has a handler.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+pub struct MissingWorkerLine {
+    /// The contract, or `*` for all.
+    pub contract: String,
+    /// When it last had a worker or, if it never had one, when the subscription began to need one.
+    pub since: String,
+}
+
+impl From<&MissingWorker> for MissingWorkerLine {
+    fn from(missing: &MissingWorker) -> Self {
+        Self {
+            contract: missing.contract.clone(),
+            since: timestamp::format(DatabaseInstant::from_epoch_micros(missing.since_micros)),
+        }
+    }
+}
+
 impl SubscriptionLine {
-    /// Sets `paused_seconds`, `oldest_failure_seconds` and `failing` from its entry in `all`.
+    /// What is wrong with a subscription that is `ACTIVE`: `NO_WORKER`, `FAILING` or nothing.
+    pub fn warning(&self) -> Option<&'static str> {
+        if self.state == "ACTIVE" && !self.missing_workers.is_empty() {
+            return Some("NO_WORKER");
+        }
+        self.failing.then_some("FAILING")
+    }
+
+    /// Adds its pause, failures, missing workers and dead letters from its entry in `all`.
     pub fn add_health(&mut self, all: &[SubscriptionHealth]) {
         if let Some(own) = all.iter().find(|subscription| subscription.name == self.name) {
             self.oldest_failure_seconds = own.oldest_failure_seconds;
             self.paused_seconds = own.paused_seconds;
+            self.missing_workers = own.missing_workers.iter().map(Into::into).collect();
+            self.dead_letters = own.dead_letters.as_ref().map(Into::into);
+
             let mut codes = own.findings().into_iter().map(|finding| finding.code);
             self.failing = self.state == "ACTIVE"
                 && codes.any(|code| {
@@ -139,6 +175,8 @@ impl From<SubscriptionStatus> for SubscriptionLine {
             oldest_failure_seconds: None,
             paused_seconds: None,
             failing: false,
+            missing_workers: Vec::new(),
+            dead_letters: None,
             filtered: None,
             reported_at: status.reported_at.map(timestamp::format),
             possible_loss: status.loss,

@@ -9,7 +9,7 @@
 use crate::findings::Finding;
 use crate::history::{Replacement, SubscriptionDelivery, TimelineEntry};
 use crate::schema::{one_of, query_parameters};
-use crate::timestamp;
+use crate::{tenant, timestamp};
 use application_core::advice;
 use application_core::operator::ports;
 use application_core::operator::ports::{
@@ -105,6 +105,9 @@ pub struct AggregateQuery {
 pub struct Events {
     /// Oldest first. A page can be short or empty even when more pages follow.
     pub events: Vec<EventLine>,
+    /// Only on the first page of aggregates: up to 1,000 paused aggregates that have no waiting event.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub paused: Vec<PauseLine>,
     /// Pass this as `cursor` to get the next page. Absent on the last page.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub next_cursor: Option<String>,
@@ -145,6 +148,7 @@ impl From<Page> for Events {
     fn from(page: Page) -> Self {
         Self {
             events: page.events.into_iter().map(EventLine::from).collect(),
+            paused: Vec::new(),
             next_cursor: page.next.map(|next| next.to_string()),
         }
     }
@@ -363,9 +367,22 @@ pub struct PauseLine {
     /// The aggregate's type and id. Absent if none of its events is known.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub aggregate: Option<String>,
+    /// The aggregate's tenant. Absent if it has none, or if `aggregate` is absent.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub tenant: Option<String>,
 }
 
 impl PauseLine {
+    /// A pause whose aggregate, if it has one, is not named.
+    pub fn new(kind: &str, name: &str) -> Self {
+        Self { kind: kind.to_owned(), name: name.to_owned(), aggregate: None, tenant: None }
+    }
+
+    /// The paused aggregate with its tenant, in words, if it is known.
+    pub fn aggregate_in_words(&self) -> Option<String> {
+        Some(tenant::qualify(self.aggregate.as_ref()?, self.tenant.as_deref()))
+    }
+
     /// The CLI command that sets this pause.
     pub fn pause_command(&self) -> String {
         self.command("pause")
@@ -390,7 +407,7 @@ impl PauseLine {
 /// What is paused, in words.
 impl std::fmt::Display for PauseLine {
     fn fmt(&self, out: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        match (self.kind.as_str(), &self.aggregate) {
+        match (self.kind.as_str(), self.aggregate_in_words()) {
             ("EVERYTHING", _) => out.write_str("the whole outbox"),
             ("SCOPE", Some(aggregate)) => write!(out, "the aggregate {aggregate}"),
             ("SCOPE", None) => write!(out, "the aggregate with key {}", self.name),
@@ -401,7 +418,7 @@ impl std::fmt::Display for PauseLine {
 
 impl From<&PauseTarget> for PauseLine {
     fn from(pause: &PauseTarget) -> Self {
-        Self { kind: pause.kind().to_owned(), name: pause.name().to_owned(), aggregate: None }
+        Self::new(pause.kind(), pause.name())
     }
 }
 
@@ -453,10 +470,13 @@ impl EventDetails {
         let paused_by = history.paused_by.filter(|_| is_pending);
         let failure = details.failure.as_ref().filter(|_| details.delivery.state.needs_operator());
 
-        let paused_by = paused_by.as_ref().map(|pause| PauseLine {
-            aggregate: matches!(pause, PauseTarget::Aggregate(_))
-                .then(|| details.aggregate.clone()),
-            ..pause.into()
+        let paused_by = paused_by.as_ref().map(|pause| match pause {
+            PauseTarget::Aggregate(_) => PauseLine {
+                aggregate: Some(details.aggregate.clone()),
+                tenant: tenant::named(details.tenant.as_str()).map(str::to_owned),
+                ..pause.into()
+            },
+            _ => pause.into(),
         });
         Self {
             event_id: event_id.to_string(),

@@ -222,6 +222,10 @@ requests! {
         #[serde(default)]
         #[schema(max_length = 321)]
         name: String,
+        /// The aggregate's tenant, if several tenants have an aggregate of that name. `system` stands for none.
+        #[serde(default, skip_serializing_if = "Option::is_none")]
+        #[schema(pattern = "^[A-Za-z0-9][A-Za-z0-9._:-]{0,95}$")]
+        tenant: Option<String>,
         /// `true` pauses; `false` unpauses.
         #[serde(rename = "raised")]
         paused: bool,

@@ -216,6 +216,26 @@ BEGIN
           FROM missing_workers(consumer) AS contract HAVING count(*) > 0) AS incident);
 END $$;
 
+-- Returns a JSON array of the contracts that have no running worker, each with the time since which it has had none.
+CREATE OR REPLACE FUNCTION worker_absences(consumer text) RETURNS json LANGUAGE plpgsql STABLE
+AS $$
+BEGIN
+    RETURN (SELECT coalesce(json_agg(json_build_object(
+                       'contract', contract, 'since_micros', (extract(epoch FROM since) * 1000000)::bigint,
+                       'seconds', greatest(extract(epoch FROM statement_timestamp() - since), 0)::bigint
+                   ) ORDER BY contract), '[]')
+              FROM missing_workers(consumer) AS contract, missing_since(consumer, contract) AS since);
+END $$;
+
+-- Returns the number of a subscription's dead letters with the latest of them, or null if it has none.
+CREATE OR REPLACE FUNCTION dead_letter_total(consumer text) RETURNS json LANGUAGE sql STABLE
+AS $$
+    SELECT json_build_object('records', records, 'latest', json_build_object(
+               'sent_micros', (extract(epoch FROM sent_at) * 1000000)::bigint,
+               'failure_class', failure_class, 'topic', topic, 'status', status))
+      FROM inbox_dead_letter_count WHERE consumer_id = consumer
+$$;
+
 -- Returns a JSON array with the measurements of each subscription, for the alerts listed at the top of this file.
 --
 -- `keys_5m` requires `is_in_backoff`, because DELIVERY_RETRIED reports that retries continue. `keys_15m` also counts
@@ -262,6 +282,8 @@ AS $$
                'recent_applied', traffic.applied,
                'rejections', recent_rejections(name),
                'unread', unread_ranges(name),
+               'missing_workers', worker_absences(name),
+               'dead_letters', dead_letter_total(name),
                'incidents', current_incidents(name)
            ) ORDER BY name), '[]')
       FROM subscription

@@ -49,10 +49,10 @@ BEGIN
     FOR reader IN SELECT consumer_id FROM outbox_log_reader WHERE destination = bound.destination ORDER BY 1 LOOP
         IF wanted.topic LIKE '%/%' THEN
             RETURN format('subscription %s cannot read a JetStream stream; '
-                          'retire it with `countersign subscriptions retire`', reader);
+                          'retire it with `countersign subscriptions retire %1$s`', reader);
         ELSIF unread_events(reader) > 0 THEN
             RETURN format('subscription %s has unread events; let `serve` deliver them under the former profile, '
-                          'or retire it with `countersign subscriptions retire --abandon-unread`', reader);
+                          'or retire it with `countersign subscriptions retire %1$s --abandon-unread`', reader);
         -- A stored record blocks only the later records that have its key.
         ELSIF bound.key_source <> wanted.key_source AND EXISTS (SELECT FROM inbox_hold WHERE consumer_id = reader) THEN
             RETURN format('the record key cannot change while subscription %s has held or retrying records; '

@@ -236,6 +236,7 @@ BEGIN
     DELETE FROM inbox_pause WHERE consumer_id = consumer;
     DELETE FROM inbox_incident WHERE consumer_id = consumer;
     DELETE FROM inbox_rejection WHERE consumer_id = consumer;
+    DELETE FROM inbox_dead_letter_count WHERE consumer_id = consumer;
     DELETE FROM inbox_delivery_count WHERE consumer_id = consumer;
     DELETE FROM inbox_group_prefix WHERE consumer_id = consumer;
     -- This cascades to its partitions and their checkpoints.

@@ -4,7 +4,7 @@
 --
 -- Entry points, and their callers:
 -- - `offer_requests`, `collect_requests` and `is_request_claimed`: `serve`.
--- - `missing_workers`: the status.
+-- - `missing_workers` and `missing_since`: the status.
 -- - `delete_stale_requests`: maintenance.
 --
 -- Terms:
@@ -64,6 +64,13 @@ AS $$
        AND s.workers_since < statement_timestamp() - interval '1 minute'
        AND NOT countersign.has_worker(consumer, contract)
 $$;
+
+-- Returns when a contract last had a worker or, if it never had one, since when the subscription has needed one.
+CREATE OR REPLACE FUNCTION missing_since(consumer text, contract text) RETURNS timestamptz LANGUAGE sql STABLE
+RETURN coalesce((SELECT max(seen_at) FROM inbox_handler
+                  WHERE consumer_id = consumer COLLATE "C" AND (contract = '*' OR contract_id IN (contract, '*'))),
+                (SELECT min(workers_since) FROM inbox_subscription
+                  WHERE consumer_id = consumer COLLATE "C" AND moved_to IS NULL));
 
 -- Returns whether a service has applied an event through `receive`, as it did before it had workers.
 CREATE OR REPLACE FUNCTION has_receipt(consumer text, tenant text, event text) RETURNS boolean LANGUAGE plpgsql STABLE

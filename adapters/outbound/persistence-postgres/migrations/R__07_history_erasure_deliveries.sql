@@ -77,7 +77,7 @@ AS $$
     SELECT ARRAY(
         SELECT format(CASE WHEN is_preview
                            THEN 'Subscription %s has not finished some of the events: %s. Wait for it, because one may '
-                                'tell the receiver to delete its data, or apply with --discard-undelivered.'
+                                'tell the receiver to delete its data, or apply with `--discard-undelivered`.'
                            ELSE 'Subscription %s will never get the events that it had not finished: %s.' END,
                       key, value)
           FROM jsonb_each_text(awaited) ORDER BY key)

@@ -42,6 +42,40 @@ AS $$
      WHERE (aggregate_type = job.aggregate_type) IS NOT FALSE AND (tenant_scope = job.tenant_scope) IS NOT FALSE
 $$;
 
+-- Returns whether a job's aggregate has events, scheduled events or stored records, or had events that were erased.
+CREATE OR REPLACE FUNCTION is_known_aggregate(job outbox_erasure) RETURNS boolean
+    LANGUAGE plpgsql STABLE SET search_path FROM CURRENT
+AS $$
+BEGIN
+    RETURN EXISTS (SELECT FROM unnest(aggregate_positions(job.aggregate_id)) AS candidate (position)
+                     JOIN outbox_event e USING (position) WHERE erasure_covers(job, head(e.envelope_bytes)::json))
+        OR EXISTS (SELECT FROM outbox_erased_event WHERE aggregate_sha256 = job.aggregate_sha256)
+        OR EXISTS (SELECT FROM erasure_schedules(job))
+        OR EXISTS (SELECT FROM erasure_records(job));
+END $$;
+
+-- Splits an aggregate that is written as the console and the CLI print it, `TYPE ID` or `TYPE ID of tenant TENANT`. An
+-- id may contain spaces too, so the text is split only if no aggregate has it as its id, and one has those parts. The
+-- parts must agree with any type and tenant that the job names.
+CREATE OR REPLACE FUNCTION split_aggregate_name(job outbox_erasure) RETURNS outbox_erasure
+    LANGUAGE plpgsql STABLE SET search_path FROM CURRENT
+AS $$
+DECLARE
+    tenant_suffix CONSTANT text := ' of tenant ([^ ]+)$';
+    split         outbox_erasure := job;
+BEGIN
+    split.aggregate_type := split_part(job.aggregate_id, ' ', 1);
+    split.aggregate_id := substring(regexp_replace(job.aggregate_id, tenant_suffix, '') FROM ' (.+)');
+    split.tenant_scope := coalesce(substring(job.aggregate_id FROM tenant_suffix), job.tenant_scope);
+    split.aggregate_sha256 := sha256(convert_to(split.aggregate_id, 'UTF8'));
+    IF split.aggregate_id IS NULL OR split.aggregate_type <> job.aggregate_type
+       OR split.tenant_scope <> job.tenant_scope THEN
+        RETURN job;
+    END IF;
+
+    RETURN CASE WHEN NOT is_known_aggregate(job) AND is_known_aggregate(split) THEN split ELSE job END;
+END $$;
+
 -- Returns the `positions` of those `candidates` that a subscription has not finished, and will miss once they are
 -- erased. `awaited` maps each subscription to its number of such events, and these are added to it.
 CREATE OR REPLACE FUNCTION count_awaited(INOUT awaited jsonb, candidates bigint[], OUT positions bigint[])
@@ -70,7 +104,11 @@ DECLARE
     page       record;  -- The next events' `positions`, and the `next` cursor, which is null after the last page.
     unconsumed record;  -- The result of `count_awaited` for them.
 BEGIN
-    job.next_position := coalesce(job.next_position, largest_bigint);
+    IF job.next_position IS NULL THEN
+        job := split_aggregate_name(job);
+        job.next_position := largest_bigint;
+    END IF;
+
     page := erasure_page(job);
     unconsumed := count_awaited(job.awaited, page.positions);
     job.awaited := unconsumed.awaited;
@@ -165,9 +203,11 @@ BEGIN
 
     UPDATE outbox_erasure
        SET (state, phase, next_position, batches_to, waiting_for, advanced_at, matches, preview, erased, offsets,
-            awaited, remaining, request_timeout, settles_at)
+            awaited, remaining, request_timeout, settles_at, aggregate_id, aggregate_sha256, aggregate_type,
+            tenant_scope)
          = (job.state, job.phase, job.next_position, job.batches_to, job.waiting_for, clock_timestamp(), job.matches,
-            job.preview, job.erased, job.offsets, job.awaited, job.remaining, job.request_timeout, job.settles_at)
+            job.preview, job.erased, job.offsets, job.awaited, job.remaining, job.request_timeout, job.settles_at,
+            job.aggregate_id, job.aggregate_sha256, job.aggregate_type, job.tenant_scope)
      WHERE erasure_id = id;
 END $$;
 

@@ -86,6 +86,7 @@ BEGIN
     DELETE FROM outbox_cdc_pending
      WHERE connector = ANY (ARRAY(SELECT id FROM outbox_cdc_connector)) AND position = ANY (events);
     DELETE FROM outbox_delivery WHERE position = ANY (events);
+    DELETE FROM inbox_failed_attempt WHERE position = ANY (events);
     DELETE FROM outbox_placement WHERE position = ANY (events);
 
     -- A legal hold that is placed meanwhile fails this statement, and the step is repeated.

@@ -100,7 +100,7 @@ BEGIN
            entries = excluded.entries;
 END $$;
 
--- Deletes the index rows and the dead-letter notes whose events are gone.
+-- Deletes the index rows, the dead-letter notes and the failed attempts whose events are gone.
 CREATE OR REPLACE FUNCTION sweep_history_index() RETURNS void LANGUAGE plpgsql
 AS $$
 BEGIN
@@ -109,6 +109,7 @@ BEGIN
      WHERE coalesce((SELECT min(position) FROM outbox_event WHERE position >= first_position)
                     > range_end(first_position), true);
     DELETE FROM inbox_dead_letter d WHERE NOT EXISTS (SELECT FROM outbox_event e WHERE e.position = d.position);
+    DELETE FROM inbox_failed_attempt a WHERE NOT EXISTS (SELECT FROM outbox_event e WHERE e.position = a.position);
 END $$;
 
 -- Indexes up to `most` ranges of positions that no writer can add to any more, and returns whether another call is due.

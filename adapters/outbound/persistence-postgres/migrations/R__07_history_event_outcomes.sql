@@ -2,7 +2,6 @@
 --
 -- Entry points, and their callers:
 -- - `event_failures` and `consumer_outcomes`: the operator API.
--- - `record_dead_letter`: a consumer.
 -- - `remember_failure`: a trigger on `outbox_delivery`.
 --
 -- Events are identified by their position, or number in the outbox. `outbox_delivery` has the state of those that have
@@ -41,19 +40,6 @@ END $$;
 CREATE OR REPLACE TRIGGER remember_failure BEFORE UPDATE ON outbox_delivery FOR EACH ROW
     WHEN (old.failure_class IS NOT NULL AND new.row_version <> old.row_version) EXECUTE FUNCTION remember_failure();
 
--- Records that a consumer moved a record to its dead-letter topic, with the failure's `class`. Only an event of this
--- outbox gets a row of its own. Every dead letter counts as an incident in the subscription's status.
-CREATE OR REPLACE FUNCTION record_dead_letter(consumer text, generation bigint, event text, class text) RETURNS void
-    LANGUAGE plpgsql SECURITY DEFINER SET search_path FROM CURRENT
-AS $$
-BEGIN
-    INSERT INTO inbox_dead_letter (position, consumer_id, effect_generation, failure_class)
-    SELECT position, consumer, generation, class FROM outbox_event WHERE event_id = event
-        ON CONFLICT (position, consumer_id, effect_generation)
-        DO UPDATE SET failure_class = excluded.failure_class, sent_at = excluded.sent_at;
-    PERFORM note_incident(consumer, 'DEAD_LETTER', class);
-END $$;
-
 -- Returns everything that consumers have recorded in this database about these events. There can be several rows for an
 -- event, consumer and effect generation, of which the one with the lowest `rank` is current:
 --
@@ -63,7 +49,8 @@ END $$;
 --   3     DEAD_LETTERED             inbox_dead_letter  when sent      the failure's class
 --   4     APPLIED                   inbox_receipt      when received
 --   5     NOT_RECORDED              the subscriptions                 NOT_SUBSCRIBED if no filter accepts the event,
---                                                                    or NOT_PUBLISHED if it is skipped or compensated
+--                                                                    NOT_PUBLISHED if it is skipped or compensated, or
+--                                                                    NOT_PUBLISHED_YET if it is pending or has failed
 --
 -- `inbox_consumption` has the events that a subscription has finished, and `inbox_hold` the records that it has stored
 -- to apply later. Only those have a topic, partition, offset, attempts and `retry_at`. Receipts come from applications
@@ -80,7 +67,12 @@ AS $$
     WITH RECURSIVE event AS MATERIALIZED (
         -- `head` returns an event's JSON metadata. An event without a tenant has the tenant `system`.
         SELECT e.position, e.event_id, coalesce(header ->> 'tenantId', 'system') AS tenant,
-               header ->> 'logicalDestination' AS destination, e.contract_id
+               header ->> 'logicalDestination' AS destination, e.contract_id,
+               -- An event that is being sent again was published before.
+               (SELECT CASE WHEN s.state IN ('SKIPPED', 'COMPENSATED') THEN 'NOT_PUBLISHED'
+                            WHEN s.state IN ('READY', 'CLAIMED', 'EXHAUSTED', 'HOLD') THEN 'NOT_PUBLISHED_YET' END
+                  FROM outbox_status s LEFT JOIN outbox_delivery d USING (position)
+                 WHERE s.position = e.position AND d.resent_at IS NULL) AS unpublished
           FROM outbox_event e, LATERAL (SELECT head(e.envelope_bytes)::json OFFSET 0) AS parsed (header)
          WHERE e.position = ANY (positions)
     ), inbox_owner (consumer_id, effect_generation) AS (
@@ -163,9 +155,7 @@ AS $$
            coalesce((SELECT 'NOT_SUBSCRIBED' FROM inbox_filter
                       WHERE (consumer_id, topic) = (reader.consumer_id, reader.topic)
                      HAVING NOT bool_or(filter_accepts(contracts, event.contract_id))),
-                    (SELECT 'NOT_PUBLISHED' FROM outbox_delivery d
-                      WHERE d.position = event.position AND d.state IN ('SKIPPED', 'COMPENSATED')
-                        AND d.resent_at IS NULL)) AS reason,
+                    event.unpublished) AS reason,
            NULL AS topic, NULL AS partition, NULL AS record_offset, 0 AS attempts, NULL AS retry_at
       FROM event JOIN outbox_destination binding ON binding.destination = event.destination
       -- Under `countersign dev`, subscriptions read the log in PostgreSQL (`@destination`) whatever the topic is.

@@ -297,6 +297,7 @@ GRANT EXECUTE ON FUNCTION numbers, position_at, batch_page_end, delivered_positi
 GRANT EXECUTE ON FUNCTION index_history TO countersign_relay;
 GRANT EXECUTE ON FUNCTION search_events, matching_events, consumer_outcomes, event_failures, open_writers, writers_ended
    TO countersign_reader, countersign_operator;
+GRANT EXECUTE ON FUNCTION past_failures TO countersign_reader, countersign_operator;
 GRANT EXECUTE ON FUNCTION record_dead_letter TO countersign_consumer;
 GRANT SELECT ON outbox_erased_event TO countersign_operator;
 

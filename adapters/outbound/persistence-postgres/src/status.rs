@@ -2,15 +2,21 @@
 //! A *finding* is a problem to show to operators. See `R__10_status.sql`.
 
 use crate::PostgresStore;
+use crate::columns::Columns;
 use crate::errors::Fault;
+use crate::operator::view::texts;
 use application_core::debezium::adopt::State;
 use application_core::health::{Finding, SubscriptionHealth};
 use application_core::jobs::inspect_adoptions;
+use application_core::operator::ports::rows::{Decoded, Row as _};
+use application_core::status::Snapshot;
 use application_core::status::ports::{
-    AdoptedTable, Deployment, Process, ReportedFinding, StatusStore,
+    AdoptedTable, Deployment, OwnEvents, Process, ReportedFinding, StatusStore,
 };
 use application_core::store::StoreError;
+use domain_core::identity::{LogicalDestinationId, TenantScope};
 use domain_core::instant::DatabaseInstant;
+use std::time::Duration;
 
 #[async_trait::async_trait]
 impl StatusStore for PostgresStore {
@@ -32,6 +38,20 @@ impl StatusStore for PostgresStore {
                 .bind(&ages)
         };
         self.run_query(report).await.map(drop)
+    }
+
+    async fn own_events(
+        &self,
+        destinations: Option<&[LogicalDestinationId]>,
+        tenants: Option<&[TenantScope]>,
+    ) -> Result<Vec<OwnEvents>, StoreError> {
+        let count = || {
+            sqlx::query(include_str!("operator/sql/own_events.sql"))
+                .bind(texts(destinations))
+                .bind(texts(tenants))
+                .bind(Snapshot::COUNTED.cast_signed())
+        };
+        Ok(self.run_query(count).await?.each(own_events)?)
     }
 
     async fn subscription_health(&self) -> Result<Vec<SubscriptionHealth>, StoreError> {
@@ -82,4 +102,15 @@ impl StatusStore for PostgresStore {
                 .collect(),
         })
     }
+}
+
+fn own_events(row: Columns<'_>) -> Decoded<OwnEvents> {
+    Ok(OwnEvents {
+        destination: row.id("destination")?,
+        unresolved: row.count("unresolved")?,
+        oldest: row.optional_instant("oldest")?,
+        pending: row.count("pending")?,
+        pending_for: Duration::from_secs(row.count("pending_seconds")?),
+        missing: row.count("missing")?,
+    })
 }

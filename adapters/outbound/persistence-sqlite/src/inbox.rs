@@ -18,8 +18,8 @@ use application_core::inbox::ports::Decisions;
 use application_core::inbox::ports::FailedAttempt;
 use application_core::inbox::ports::call_handler;
 use application_core::inbox::ports::{
-    ApplyError, AttemptInfo, Consumer, Handler, Headers, HoldOutcome, Inbox, Later, Received,
-    Record,
+    ApplyError, AttemptInfo, Consumer, DeadLetter, Handler, Headers, HoldOutcome, Inbox, Later,
+    Received, Record,
 };
 use application_core::store::StoreError;
 use domain_core::inbox::{Answer, Trouble, TroubleClass};
@@ -398,7 +398,7 @@ impl Inbox for SqliteInbox {
 
     // This store records no dead letters or erasures, so the remaining methods have nothing to do.
 
-    async fn dead_lettered(&self, _record: &Record, _failure: &Trouble) -> Result<(), StoreError> {
+    async fn dead_lettered(&self, _: &Record, _: &DeadLetter) -> Result<(), StoreError> {
         Ok(())
     }
 

@@ -6,6 +6,7 @@
 //! that cycle through `k` aggregates, named `prefix-0`, `prefix-1` and so on.
 
 use crate::app::{TestApp, eventually};
+use crate::inbox::topics::fixture::await_row_count;
 use crate::operator::actions::operator_api;
 use crate::receiver::{Receiver, append};
 use application_core::history::History;
@@ -281,7 +282,8 @@ async fn timeline_reaches_each_subscription() {
         "  appended by postgres",
         "  sent; acknowledged by the broker at offset",
         "  applies: applied",
-        "  discards: dead-lettered (",
+        &format!("  discards: dead-lettered (HANDLER_FAILED, HTTP 422) to {dead}"),
+        &format!("--topic {dead} --event {first}"),
         "  holds: held (",
         "  retries: retrying, next attempt due at ",
         &format!("countersign inbox show {record}"),
@@ -295,6 +297,9 @@ async fn timeline_reaches_each_subscription() {
     let listed = run(&app, "events history --aggregate order-1 --limit 1");
     assert!(listed.contains("discards=DEAD_LETTERED  holds=HELD"), "{listed}");
 
+    let listed = run(&app, "subscriptions list");
+    assert!(listed.contains("dead letters: 2, the latest at "), "{listed}");
+
     receivers[HOLDS].answer(|_, _| "200 OK");
     run(&app, &format!("inbox skip {record} {AUDIT_FLAGS} --approval CHG-1"));
     let events = eventually("the later event is applied", async || {
@@ -303,6 +308,24 @@ async fn timeline_reaches_each_subscription() {
     })
     .await;
     assert_eq!(states(&events[0]), ["APPLIED", "DEAD_LETTERED", "SKIPPED", "RETRYING"]);
+
+    // The timeline keeps a dead letter, and each attempt before it, after its replay.
+    const DISCARDS: usize = 1;
+    let attempts =
+        receivers[DISCARDS].requests().iter().filter(|sent| sent.head.contains(&first)).count();
+    receivers[DISCARDS].answer(|_, _| "200 OK");
+    run(
+        &app,
+        &format!("replay count discards --topic {dead} --event {first} --key again {AUDIT_FLAGS}"),
+    );
+    await_row_count(&app, "inbox_replay WHERE matched = 1", 1).await;
+    run(&app, &format!("replay begin again {AUDIT_FLAGS}"));
+    await_row_count(&app, "inbox_replay WHERE state = 'DONE'", 1).await;
+
+    let shown = run(&app, &format!("events show {first}"));
+    let steps = Vec::from_iter(shown.lines().filter_map(|line| line.split_once("Z  discards: ")));
+    let steps = Vec::from_iter(steps.iter().map(|(_, step)| step.split(' ').next().unwrap()));
+    assert_eq!(steps, [vec!["attempt"; attempts], vec!["dead-lettered", "applied"]].concat());
 
     // The relay's own job indexes behind the writers.
     let skip = "SELECT setval('countersign.outbox_position', 5000)";

@@ -77,6 +77,39 @@ async fn counts_what_it_delivers_and_what_it_ignores(app: TestApp) {
     assert!(text.contains("delivered: 4") && text.contains("ignored as already applied"), "{text}");
 }
 
+#[tokio::test(flavor = "multi_thread")]
+async fn a_preview_names_skipped_held_retrying_and_blocked_events() {
+    let app = super::log::app().await;
+    let receiver = Receiver::start(Duration::ZERO);
+    receiver.subscribe(&app, "billing", "retry-schedule = ['10h']");
+    receiver.answer(|aggregate, _| if aggregate == "good-0" { "200 OK" } else { "500 Broken" });
+    append(&app, "good", 1, 1).await;
+    append(&app, "bad", 3, 3).await;
+    append(&app, "bad", 2, 1).await;
+    let _serving = app.serve_fast();
+    await_subscription(&app, json!({"retrying": 3, "stored": 5, "unread": 0})).await;
+
+    // The first event of `bad-0` is held, with two more behind it. That of `bad-1` is skipped.
+    let listed = app.run(&["inbox", "list", "--retrying"]);
+    let record = |aggregate| {
+        let line = listed.lines().find(|line| line.contains(aggregate)).unwrap();
+        line.split(' ').next().unwrap()
+    };
+    run_audited(&app, &format!("inbox hold {}", record("order bad-0")));
+    run_audited(&app, &format!("inbox skip {} --approval CHG-1", record("order bad-1")));
+
+    let preview = count_replay(&app).await;
+    let counts = ["ignoredAsApplied", "ignoredAsSkipped", "held", "retrying", "blocked"]
+        .map(|fate| preview[fate]["count"].as_u64());
+    assert_eq!(counts, [1, 1, 1, 1, 2].map(Some), "{preview}");
+    assert_eq!(preview["toDeliver"], 0, "{preview}");
+
+    let text = app.run(&["replay", "show", "again"]);
+    for line in ["ignored as skipped by an operator: 1", "retries or skips them: 1", "key: 2"] {
+        assert!(text.contains(line), "{text}");
+    }
+}
+
 async fn retries_and_holds_a_failing_event_while_other_keys_continue(app: TestApp) {
     let (_serving, receiver) = subscribe_late(&app, 9, "retry-schedule = ['10ms', '10ms']").await;
     receiver.answer(|aggregate, _| if aggregate == "old-1" { "500 Broken" } else { "200 OK" });

@@ -57,7 +57,7 @@ async fn a_renamed_subscription_starts_where_the_old_one_has_stopped(app: TestAp
     await_row_count(&app, "inbox_consumption WHERE consumer_id = 'invoicing'", 10).await;
 
     let result = run_audited(&app, &format!("{RETIRE} --transfer-to invoicing"));
-    assert!(result.contains("unread events abandoned: 0"), "{result}");
+    assert!(result.contains("Unread events abandoned: 0"), "{result}");
 }
 
 async fn unread_events_are_abandoned_only_on_request(app: TestApp) {
@@ -74,7 +74,7 @@ async fn unread_events_are_abandoned_only_on_request(app: TestApp) {
     }
 
     let result = run_audited(&app, &format!("{RETIRE} --abandon-unread"));
-    assert!(result.contains("unread events abandoned: 10"), "{result}");
+    assert!(result.contains("Unread events abandoned: 10"), "{result}");
 }
 
 async fn held_records_are_discarded_only_on_request(app: TestApp) {

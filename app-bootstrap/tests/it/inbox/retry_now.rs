@@ -59,7 +59,7 @@ pub(crate) async fn retries_one_record_and_then_the_subscription_in_key_order() 
         String::from_utf8([output.stdout, output.stderr].concat()).unwrap()
     };
     let printed = remotely("subscriptions retry billing");
-    assert!(printed.contains("records queued for retry: 2"), "{printed}");
+    assert!(printed.contains("queued for retry: 2."), "{printed}");
 
     await_row_count(&app, "inbox_hold", 0).await;
     billing.receives(9).await;

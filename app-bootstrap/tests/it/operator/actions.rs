@@ -194,6 +194,13 @@ async fn pauses_and_resumes_an_aggregate() {
     let audit_flags = ["--reference", "INC-1", "--reason", "wrong prices"];
     run_remote(&app, &api, &[&["aggregates", "pause", key][..], &audit_flags].concat());
 
+    // It has no waiting event yet.
+    let idle = run_remote(&app, &api, &["aggregates", "list"]);
+    assert!(idle.starts_with("order order-1  paused by an operator\n"), "{idle}");
+    let filter = ["audit", "list", "--subject", "order-1", "--action", "Pause publishing"];
+    let audited = run_remote(&app, &api, &filter);
+    assert!(audited.contains("(raise_fence)  order order-1  wrong prices"), "{audited}");
+
     let mut event_ids = vec![event];
     for _ in 0..2 {
         event_ids.push(append(&app, "order-1", Size::Small).await);

@@ -67,11 +67,7 @@ async fn a_version_is_retired_only_when_unused_and_stays_so_until_it_is_unretire
     assert_prints(&app, RETIRE, "was last appended or scheduled at 2");
 
     sql(&app, "UPDATE countersign.outbox_event SET created_at = '2020-01-01Z'").await;
-    assert_prints(
-        &app,
-        RETIRE,
-        "retired; it was last appended or scheduled at 2020-01-01 00:00:00 UTC",
-    );
+    assert_prints(&app, RETIRE, "It was last appended or scheduled at 2020-01-01 00:00:00 UTC");
     assert_eq!(audit_details(&app, "retire_contract").await.len(), 1);
 
     let (_, published) = run_as(&app, "operator", &["contracts", "publish"]);
@@ -86,7 +82,11 @@ async fn a_version_is_retired_only_when_unused_and_stays_so_until_it_is_unretire
     ] {
         assert_rejected(&app, statement, "version: retired by an operator: use v2").await;
     }
-    assert_prints(&app, "bulk compensate shop.order.placed --to-version 1", "is retired");
+    assert_prints(
+        &app,
+        "bulk compensate shop.order.placed --to-version 1",
+        "unretire shop.order.placed.v1",
+    );
     assert_prints(&app, "contracts unretire shop.order.placed.v1", "accepted again");
 
     sql(&app, APPEND).await;

@@ -142,7 +142,7 @@ async fn a_failed_event_is_reported_and_blocks_only_its_aggregate_until_it_is_ca
             run_as(&app, "operator", &[&["scheduled", "cancel", "a1"][..], &REASON].concat());
         output
     };
-    assert!(cancel().contains("a1: cancelled"));
+    assert!(cancel().contains("Cancelled the scheduled event a1."));
     assert!(cancel().contains("No scheduled event"));
     assert_eq!(
         audit_details(&app, "cancel_scheduled").await[0]["contract"],

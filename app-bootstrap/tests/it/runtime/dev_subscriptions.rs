@@ -38,7 +38,7 @@ pub(super) async fn subscribed(settings: &str) -> (TestApp, Arc<Receiver>) {
 }
 
 /// The console's page of an aggregate's first event.
-pub(super) async fn event_page(app: &TestApp, process: &Serving, aggregate: &str) -> String {
+pub(crate) async fn event_page(app: &TestApp, process: &Serving, aggregate: &str) -> String {
     let first = format!(
         "SELECT event_id FROM countersign.outbox_event \
           WHERE convert_from(envelope_bytes, 'UTF8')::json #>> '{{aggregate,id}}' = '{aggregate}' \

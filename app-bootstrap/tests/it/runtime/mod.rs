@@ -6,7 +6,7 @@ mod demo;
 mod descriptor;
 pub(crate) mod dev;
 mod dev_frameworks;
-mod dev_subscriptions;
+pub(crate) mod dev_subscriptions;
 mod dev_tickets;
 mod missing_schema;
 mod prepare;

@@ -32,6 +32,10 @@ struct DeadLetterTopic {
 
 #[async_trait::async_trait]
 impl DeadLetters for DeadLetterTopic {
+    fn topic(&self) -> &str {
+        "dead"
+    }
+
     async fn send(&self, record: &Record, _: &Trouble, _: Duration) -> Result<(), BrokerError> {
         let failing = |left: u32| left.checked_sub(1);
         let order = Ordering::Relaxed;

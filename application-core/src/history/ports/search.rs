@@ -2,6 +2,7 @@
 //!
 //! Invariant: no call reads a payload.
 
+use crate::inbox::ports::DeadLetterNote;
 use crate::operator::ports::HeldRecord;
 use crate::operator::ports::PageRequest;
 use crate::store::StoreError;
@@ -29,12 +30,16 @@ pub trait EventSearch: Send + Sync {
     /// How the event at this position relates to a compensation.
     async fn compensations(&self, position: i64) -> Result<Compensations, StoreError>;
 
-    /// The type and id of the aggregates whose ordering keys are paused, by key. It MAY omit one that
-    /// has no stored event.
+    /// The aggregates whose ordering keys are or were paused, by key. It MUST omit one that has no
+    /// stored event, and MAY omit one whose older events are deleted.
     async fn paused_aggregates(
         &self,
         keys: &[&str],
-    ) -> Result<BTreeMap<String, String>, StoreError>;
+    ) -> Result<BTreeMap<String, PausedAggregate>, StoreError>;
+
+    /// Up to 1,000 paused ordering keys that the list of blocked aggregates omits, because no event
+    /// waits to represent them.
+    async fn idle_pauses(&self) -> Result<Vec<String>, StoreError>;
 
     /// The event that this outbox published at a record's offset. It MAY search only recent batches.
     async fn event_at(&self, record: &HeldRecord) -> Result<Option<EventId>, StoreError>;
@@ -125,6 +130,17 @@ pub struct FoundEvent {
     pub compensations: Compensations,
 }
 
+/// The aggregate behind the ordering key of a pause.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct PausedAggregate {
+    /// Its type, a space and its id.
+    pub name: String,
+    /// Its tenant.
+    pub tenant: TenantScope,
+    /// Its destination.
+    pub destination: LogicalDestinationId,
+}
+
 /// An event's neighbours in a chain of compensations.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Compensations {
@@ -171,7 +187,8 @@ pub struct ConsumerOutcome {
     pub state: Consumption,
     /// When the record was applied, stored, dead-lettered or skipped.
     pub at: Option<DatabaseInstant>,
-    /// The latest failure, if the record is retrying, held or dead-lettered; or `NOT_SUBSCRIBED`.
+    /// The latest failure, if the record is retrying, held or dead-lettered; or why no outcome is
+    /// recorded.
     pub reason: Option<String>,
     /// The stored record, if there is one.
     pub record: Option<HeldRecord>,
@@ -179,4 +196,16 @@ pub struct ConsumerOutcome {
     pub attempts: u32,
     /// The time of the next attempt.
     pub retry_at: Option<DatabaseInstant>,
+    /// The failures that came before this state.
+    pub past: PastFailures,
+}
+
+/// An event's failures at one consumer, apart from those of a record that is still stored. Stores
+/// return it as JSON.
+#[derive(Debug, Clone, PartialEq, Eq, serde::Deserialize)]
+pub struct PastFailures {
+    /// The failed attempts without their excerpts, oldest first, in the form of a stored record's.
+    pub attempts: Vec<serde_json::Value>,
+    /// The latest dead letter, even if a replay has applied the event since.
+    pub dead_letter: Option<DeadLetterNote>,
 }

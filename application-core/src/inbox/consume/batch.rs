@@ -15,7 +15,9 @@ use super::ports::{
 };
 use super::state::{Action, State};
 use crate::clock::Timer;
-use crate::inbox::ports::{ApplyError, Decisions, HoldOutcome, Inbox, Later, Received, Record};
+use crate::inbox::ports::{
+    ApplyError, DeadLetter, Decisions, HoldOutcome, Inbox, Later, Received, Record,
+};
 use crate::store::StoreError;
 use domain_core::inbox::{Answer, Tries, Trouble, TroubleClass};
 use std::collections::HashSet;
@@ -367,7 +369,7 @@ impl Consume {
         source: &dyn Source,
     ) -> Result<(), StoreError> {
         if let Some(topic) = dead_letters
-            && self.dead_letter(topic, record, failure, Duration::ZERO).await
+            && self.dead_letter(topic, record, failure, None, Duration::ZERO).await
         {
             return Ok(());
         }
@@ -399,6 +401,7 @@ impl Consume {
         topic: &dyn DeadLetters,
         record: &Record,
         failure: &Trouble,
+        status: Option<u16>,
         failing_for: Duration,
     ) -> bool {
         let erased = self.erased(std::slice::from_ref(record)).await;
@@ -407,6 +410,8 @@ impl Consume {
             return false;
         }
 
+        let letter =
+            DeadLetter { topic: topic.topic().to_owned(), failure: failure.clone(), status };
         let mut waited = 0;
         while waited < DEAD_LETTER_TRIES {
             match topic.send(record, failure, failing_for).await {
@@ -414,7 +419,7 @@ impl Consume {
                     self.observer.observe(Observation::DeadLettered(record, failure));
                     // Without this entry the record is at worst delivered again, so its rejection
                     // does not stop the consumer.
-                    while let Err(error) = self.inbox.dead_lettered(record, failure).await
+                    while let Err(error) = self.inbox.dead_lettered(record, &letter).await
                         && !matches!(error, StoreError::Refused { .. })
                     {
                         self.wait(record.partition, &chain(&error), &mut waited).await;

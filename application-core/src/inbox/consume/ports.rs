@@ -24,6 +24,9 @@ pub type Reader = dyn Fn(Record) -> Reading + Send + Sync;
 /// The dead-letter topic, for subscriptions that do not need order across a failed record.
 #[async_trait::async_trait]
 pub trait DeadLetters: Send + Sync {
+    /// The topic's name.
+    fn topic(&self) -> &str;
+
     /// Sends a record with its failure, and returns once the broker has acknowledged it.
     /// `failing_for` is the time since its first failure.
     ///

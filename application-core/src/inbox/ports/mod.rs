@@ -11,6 +11,7 @@
 //! backoff, or behind such a record.
 
 mod checkpoints;
+mod dead_letter;
 mod decisions;
 mod groups;
 mod handler;
@@ -31,6 +32,7 @@ pub use checkpoints::{
     AssignedPartition, CheckpointOwner, CheckpointStore, CheckpointUpdate, CommitOrigin,
     DatabaseEpoch, DeliveryCount, IGNORES_ID_HEADER, ResumePoints, SaveOutcome, StartState,
 };
+pub use dead_letter::{DeadLetter, DeadLetterNote, DeadLetterTotal};
 pub use decisions::{Decisions, Fingerprint};
 pub use groups::{
     CopyRefusal, DefaultGroup, GroupCheck, GroupEntry, GroupRole, GroupStore, RankedMember,
@@ -58,5 +60,5 @@ pub use topic_state::{MemberReport, PartitionReport, PartitionState, TopicState}
 pub use topics::PeerContracts;
 pub use topics::{AttachOutcome, ContractFilter, TopicStore};
 pub use workers::{
-    EndedRequest, Offer, OpenRequest, RequestEnd, RequestStore, WorkerRequest, Workers,
+    EndedRequest, NO_WORKER, Offer, OpenRequest, RequestEnd, RequestStore, WorkerRequest, Workers,
 };

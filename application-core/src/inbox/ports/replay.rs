@@ -87,8 +87,16 @@ pub struct Selected {
 pub enum Fate {
     /// It was erased, so the replay ignores it.
     Erased,
-    /// It was applied or skipped before the replay started, so the replay ignores it.
+    /// It was applied before the replay started, so the replay ignores it.
     Applied,
+    /// An operator has skipped it, so the replay ignores it.
+    Skipped,
+    /// It is stored until an operator retries or skips it.
+    Held,
+    /// It is stored, and is retried with or without the replay.
+    Retrying,
+    /// It has to wait behind a stored record of its key.
+    Blocked,
     /// It was applied since the replay started.
     Delivered,
     /// None of these.
@@ -103,13 +111,21 @@ pub struct Fates {
     pub erased: Ignored,
     /// The events that are ignored as applied.
     pub applied: Ignored,
+    /// The events that are ignored as skipped.
+    pub skipped: Ignored,
+    /// The held events.
+    pub held: Ignored,
+    /// The events in backoff.
+    pub retrying: Ignored,
+    /// The events behind a stored record of their key.
+    pub blocked: Ignored,
     /// The number of delivered events.
     pub delivered: u64,
     /// The number of the others. Before the start, the replay is going to deliver these.
     pub undelivered: u64,
 }
 
-/// Events that a replay ignores.
+/// Events that a replay ignores, or cannot deliver yet.
 #[derive(Debug, Clone, Default, PartialEq, Eq, serde::Serialize, serde::Deserialize)]
 pub struct Ignored {
     /// Their number.
@@ -205,7 +221,8 @@ impl ReplayStatus {
                     Some(approver) if self.reprocesses() => format!(" other than {approver}"),
                     _ => String::new(),
                 };
-                format!("an operator{other} to start it (`countersign replay begin`)")
+                let command = crate::shell::command("replay begin", self.id.as_str());
+ format!("an operator{other} to start it (`{command}`)")
             }
             BulkState::Running if self.left.is_none() => {
                 format!(

@@ -4,6 +4,7 @@
 //! commit in one transaction. A held record blocks only its own key: later records of that key are
 //! stored behind it.
 
+use super::dead_letter::DeadLetter;
 use super::decisions::Decisions;
 use super::handler::{ApplyError, AttemptInfo, FailedAttempt};
 use super::record::{Received, Record};
@@ -50,7 +51,7 @@ pub trait Inbox: Send + Sync {
 
     /// Records that the dead-letter topic has acknowledged a record, for the event's timeline and
     /// so that a restart does not deliver it again.
-    async fn dead_lettered(&self, record: &Record, failure: &Trouble) -> Result<(), StoreError>;
+    async fn dead_lettered(&self, record: &Record, letter: &DeadLetter) -> Result<(), StoreError>;
 
     /// The records at or after a partition's checkpoint that are dead-lettered, skipped or stored.
     async fn decisions(&self, topic: &str, partition: i32) -> Result<Decisions, StoreError>;

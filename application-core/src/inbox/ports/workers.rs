@@ -13,6 +13,9 @@ use domain_core::inbox::Answer;
 use std::sync::Arc;
 use std::time::Duration;
 
+/// The start of the reason why a contract's events wait. The contract follows it.
+pub const NO_WORKER: &str = "no running worker has a handler for";
+
 /// A subscription's workers.
 pub trait Workers: Send + Sync {
     /// The contracts that they must handle. `*` stands for all.

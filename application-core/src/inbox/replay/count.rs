@@ -1,6 +1,6 @@
 //! Counts the events that a replay selects: before it runs, so that an operator can review it, and
 //! afterwards for its result. In a replay, a consumer reads part of a topic again. An event's
-//! *fate* says whether it is erased, was applied earlier, or is delivered by the replay.
+//! *fate* says whether the replay delivers it, and if not, why.
 //!
 //! Invariant: counting has no side effects, and the same events always give the same count and
 //! hash.
@@ -137,8 +137,8 @@ async fn scan(
     }
 }
 
-/// Adds each event to the count for its fate. If `events` has an event twice, the second record
-/// counts as already applied, because the inbox discards it as a duplicate.
+/// Adds each event to the count for its fate. If `events` has a deliverable event twice, the second
+/// record counts as already applied, because the inbox discards it as a duplicate.
 fn add_fates(total: &mut Fates, events: &[Selected], fates: Vec<Fate>) {
     let ignore = |ignored: &mut Ignored, event: &Selected| {
         ignored.count += 1;
@@ -152,6 +152,10 @@ fn add_fates(total: &mut Fates, events: &[Selected], fates: Vec<Fate>) {
         let is_first = event.id.as_ref().is_none_or(|id| counted_ids.insert((&event.tenant, id)));
         match fate {
             Fate::Erased => ignore(&mut total.erased, event),
+            Fate::Skipped => ignore(&mut total.skipped, event),
+            Fate::Held => ignore(&mut total.held, event),
+            Fate::Retrying => ignore(&mut total.retrying, event),
+            Fate::Blocked => ignore(&mut total.blocked, event),
             Fate::Delivered if is_first => total.delivered += 1,
             Fate::Undelivered if is_first => total.undelivered += 1,
             _ => ignore(&mut total.applied, event),

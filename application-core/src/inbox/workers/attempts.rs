@@ -4,8 +4,8 @@
 
 use super::suspects::Suspects;
 use crate::inbox::ports::{
-    ApplyError, AttemptInfo, EndedRequest, FailedAttempt, Later, Offer, OpenRequest, Received,
-    RequestEnd, Response,
+    ApplyError, AttemptInfo, EndedRequest, FailedAttempt, Later, NO_WORKER, Offer, OpenRequest,
+    Received, RequestEnd, Response,
 };
 use crate::store::StoreError;
 use domain_core::inbox::schedule::FailureKind;
@@ -258,6 +258,6 @@ fn rejected(kind: FailureKind, excerpt: String) -> FailedAttempt {
 }
 
 fn no_worker(event: &Received) -> FailedAttempt {
-    let cause = format!("no running worker has a handler for {}", event.contract_id);
+    let cause = format!("{NO_WORKER} {}", event.contract_id);
     with_response(later(&cause), FailureKind::Unattended, String::new())
 }

@@ -31,6 +31,6 @@ pub(super) static DESCRIPTOR: Descriptor = Descriptor {
     }],
     success: |destination, outcome| {
         let cluster = outcome["clusterId"].as_str().unwrap_or_default();
-        format!("{destination}: events are sent to cluster {cluster}")
+        format!("The events of {destination} are sent to cluster {cluster}.")
     },
 };

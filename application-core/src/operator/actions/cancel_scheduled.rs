@@ -13,5 +13,5 @@ pub(super) static DESCRIPTOR: Descriptor = Descriptor {
     summary: "Delete a scheduled event, so that it is never sent",
     subject: Some(Parameter::EVENT),
     options: &[],
-    success: |event, _| format!("{event}: cancelled"),
+    success: |event, _| format!("Cancelled the scheduled event {event}."),
 };

@@ -23,7 +23,7 @@ pub(super) static DESCRIPTOR: Descriptor = Descriptor {
     }],
     success: |_, outcome| {
         let groups = outcome["groups"].as_array().map_or(0, Vec::len);
-        let mut message = "claimed: this database now sends and consumes".to_owned();
+        let mut message = "This database now sends and consumes".to_owned();
         if groups > 0 {
             message += &format!(", and has precedence in its consumer groups ({groups})");
         }
@@ -33,7 +33,7 @@ pub(super) static DESCRIPTOR: Descriptor = Descriptor {
         if outcome["replacesInstance"] == true {
             message += AFTER_A_RESTORE;
         }
-        message
+        message + "."
     },
 };
 

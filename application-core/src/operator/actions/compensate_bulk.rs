@@ -2,7 +2,6 @@
 //! contract version, or expired events under new ids.
 
 use super::{Descriptor, Format, Parameter};
-use crate::shell::{command, with_flags};
 use domain_core::permission::Permission;
 use serde_json::Value;
 
@@ -83,17 +82,18 @@ pub(super) static DESCRIPTOR: Descriptor = Descriptor {
     success,
 };
 
-/// Describes the preview and the next steps. In the store's outcome, `scopes` counts aggregates,
+/// Describes the preview. In the store's outcome, `scopes` counts aggregates,
 /// and `waiting` the events that are blocked (parked) behind the selected ones.
 fn success(contract: &str, outcome: &Value) -> String {
-    let id = outcome["bulkId"].as_str().unwrap_or_default();
     let how = match outcome.get("toVersion") {
         Some(version) => format!("as version {version}"),
         None => "with their expired successors".to_owned(),
     };
 
     let mut lines = vec![format!(
-        "{id}  PREVIEWED  events of {contract} to re-append {how}: {} (aggregates: {}; other events parked behind them: {})",
+        "Created the preview; nothing has been changed yet. \
+         Events of {contract} to re-append {how}: {}. Their aggregates: {}. \
+         Other events parked behind them: {}.",
         outcome["matched"], outcome["scopes"], outcome["waiting"]
     )];
     let excluded = outcome["excluded"].as_array().into_iter().flatten();
@@ -106,11 +106,5 @@ fn success(contract: &str, outcome: &Value) -> String {
         );
     }
 
-    let step = |words| with_flags(&command(words, id), "--reference INCIDENT --reason TEXT");
-    lines.push(format!(
-        "Nothing was changed yet. One operator approves it: `{}`\nA different one starts it: `{}`",
-        step("bulk approve"),
-        step("bulk apply")
-    ));
     lines.join("\n")
 }

@@ -33,7 +33,8 @@ pub struct Descriptor {
     pub subject: Option<Parameter>,
     /// Its other arguments: members of the request body, and CLI flags.
     pub options: &'static [Parameter],
-    /// The message after success, given the subject and the store's outcome.
+    /// The message after success, given the subject and the store's outcome. The CLI and the console
+    /// both show it, so it is in sentences, and names no state or flag as a program spells it.
     pub success: fn(&str, &Value) -> String,
 }
 

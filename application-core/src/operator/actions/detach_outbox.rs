@@ -32,8 +32,9 @@ pub(super) static DESCRIPTOR: Descriptor = Descriptor {
     ],
     success: |_, outcome| {
         format!(
-            "detached: the store ID is now {}, and inherited pending events are on HOLD ({}). Its subscriptions \
-             are paused; give them their own URLs and dead-letter topics before you unpause them",
+            "Detached this copy; its store ID is now {}. Inherited pending events on hold: {}. \
+             Its subscriptions are paused; give them their own URLs and dead-letter topics before \
+             you unpause them.",
             outcome["storeId"].as_str().unwrap_or_default(),
             outcome["heldEvents"]
         )

@@ -22,6 +22,6 @@ pub(super) static DESCRIPTOR: Descriptor = Descriptor {
     }),
     options: &[],
     success: |destination, _| {
-        format!("{destination}: delivery to the new partitions no longer waits for consumers")
+        format!("Delivery to the new partitions of {destination} no longer waits for consumers.")
     },
 };

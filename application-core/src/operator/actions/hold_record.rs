@@ -20,5 +20,5 @@ pub(super) static DESCRIPTOR: Descriptor = Descriptor {
         required: true,
     }),
     options: &[],
-    success: |record, _| format!("{record}: held; a request in flight may still succeed"),
+    success: |_, _| "Held the record. A request in flight may still succeed.".to_owned(),
 };

@@ -15,13 +15,13 @@ pub(super) static DESCRIPTOR: Descriptor = Descriptor {
     options: &[],
     success: |subscription, outcome| {
         let mut lines = vec![format!(
-            "{subscription}: pausing; `countersign subscriptions list` shows PAUSED once every process has stopped"
+            "Pausing {subscription}. It is listed as paused once every process has stopped."
         )];
         let handovers = outcome["handovers"].as_array().into_iter().flatten();
         lines.extend(handovers.filter_map(|name| name.as_str()).map(|name| {
             format!(
-                "warning: a partition handover waits for this subscription, \
-                 so {name} may publish nothing until you unpause it"
+                "Warning: a partition handover waits for this subscription, \
+                 so {name} may publish nothing until you unpause it."
             )
         }));
         lines.join("\n")

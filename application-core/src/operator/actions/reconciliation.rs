@@ -87,40 +87,35 @@ pub(super) mod acknowledge {
 }
 
 fn acknowledged(outcome: &Value) -> String {
-    let mut lines = vec![format!("discrepancies acknowledged: {}", outcome["acknowledged"])];
+    let mut lines = vec![format!("Discrepancies acknowledged: {}.", outcome["acknowledged"])];
     if outcome["more"] == true {
-        lines.push("more match; run this command again".to_owned());
+        lines.push("More match, so repeat this action.".to_owned());
     }
 
     let waived = outcome["unverifiedDestinations"].as_array().into_iter().flatten();
-    lines.extend(
-        waived.filter_map(Value::as_str).map(|name| {
-            format!("{name}: verification given up; a loss in its topic stays unnoticed")
-        }),
-    );
+    lines.extend(waived.filter_map(Value::as_str).map(|name| {
+        format!("Gave up the verification of {name}, so a loss in its topic stays unnoticed.")
+    }));
     lines.join("\n")
 }
 
 fn repaired(outcome: &Value) -> String {
     let mut lines = vec![format!(
-        "events queued again: {}; each stays listed until it has arrived",
+        "Events queued again: {}. Each stays listed until it has arrived.",
         outcome["resent"]
     )];
-    if let Some(bulk) = outcome["bulkId"].as_str() {
-        lines.push(format!(
-            "later events of their aggregates follow; see `{}`",
-            crate::shell::command("bulk follow", bulk)
-        ));
+    if outcome["bulkId"].is_string() {
+        lines.push("The later events of their aggregates follow in a bulk action.".to_owned());
     }
 
     for (member, text) in [
-        ("remaining", "events left for another run of this command"),
-        ("pastHorizon", "events past their requeue horizon, which need --approval"),
-        ("unexplained", "unexplained records, which have no event to resend"),
+        ("remaining", "Events left for a repetition of this action"),
+        ("pastHorizon", "Events past their requeue horizon, which need `--approval`"),
+        ("unexplained", "Unexplained records, which have no event to resend"),
     ] {
         if let Some(count) = outcome[member].as_u64().filter(|count| *count > 0) {
             let more = if count >= REPAIR_LIMIT { " or more" } else { "" };
-            lines.push(format!("{text}: {count}{more}"));
+            lines.push(format!("{text}: {count}{more}."));
         }
     }
     lines.join("\n")

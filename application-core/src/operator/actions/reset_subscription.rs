@@ -15,6 +15,6 @@ pub(super) static DESCRIPTOR: Descriptor = Descriptor {
     subject: Some(Parameter::SUBSCRIPTION),
     options: &[],
     success: |subscription, _| {
-        format!("{subscription}: resumes at the start of the affected partitions")
+        format!("Reset {subscription}. It resumes at the start of the affected partitions.")
     },
 };

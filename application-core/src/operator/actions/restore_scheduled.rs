@@ -14,6 +14,6 @@ pub(super) static DESCRIPTOR: Descriptor = Descriptor {
     subject: None,
     options: &[],
     success: |_, outcome| {
-        format!("scheduled events restored: {}; overdue ones are sent now", outcome["restored"])
+        format!("Scheduled events restored: {}. Overdue ones are sent now.", outcome["restored"])
     },
 };

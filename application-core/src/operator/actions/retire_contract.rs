@@ -30,7 +30,7 @@ pub(super) static DESCRIPTOR: Descriptor = Descriptor {
         required: false,
     }],
     success: |version, outcome| match outcome["lastAppended"].as_str() {
-        Some(time) => format!("{version}: retired; it was last appended or scheduled {time}"),
-        None => format!("{version}: retired; none of its events is stored"),
+        Some(time) => format!("Retired {version}. It was last appended or scheduled {time}."),
+        None => format!("Retired {version}. None of its events is stored."),
     },
 };

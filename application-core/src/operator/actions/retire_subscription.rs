@@ -33,7 +33,8 @@ pub(super) static DESCRIPTOR: Descriptor = Descriptor {
     ],
     success: |subscription, outcome| {
         format!(
-            "{subscription}: retired; stored records transferred: {}, discarded: {}; unread events abandoned: {}",
+            "Retired {subscription}. Stored records transferred: {}, discarded: {}. \
+             Unread events abandoned: {}.",
             outcome["transferred"],
             outcome["discarded"],
             outcome["unread"].as_u64().unwrap_or(0)

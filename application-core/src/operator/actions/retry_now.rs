@@ -23,20 +23,20 @@ pub(super) static DESCRIPTOR: Descriptor = Descriptor {
     }],
     success: |subscription, outcome| {
         let records = &outcome["records"];
-        format!("{subscription}: records queued for retry: {records}{}", retry_warning(outcome))
+        format!("Records of {subscription} queued for retry: {records}.{}", retry_warning(outcome))
     },
 };
 
 /// The line to append to a retry's result if it sends nothing yet.
 pub fn retry_warning(outcome: &Value) -> &'static str {
     if outcome["paused"] == true {
-        return "\nwarning: the subscription is paused, so nothing is delivered until you unpause it";
+        return "\nWarning: the subscription is paused, so nothing is delivered until you unpause it.";
     }
     if outcome["throttled"] != true {
         return "";
     }
 
-    "\nwarning: the receiver's Retry-After still applies, so nothing is sent until the time that \
+    "\nWarning: the receiver's Retry-After still applies, so nothing is sent until the time that \
      `countersign status` shows. To end the wait, pause the subscription, and unpause it once it \
-     is PAUSED"
+     is listed as paused."
 }

@@ -13,5 +13,7 @@ pub(super) static DESCRIPTOR: Descriptor = Descriptor {
     summary: "Send a scheduled event before its due time, with the same ID and content",
     subject: Some(Parameter::EVENT),
     options: &[],
-    success: |event, _| format!("{event}: due now; a running relay moves it to the outbox"),
+    success: |event, _| {
+        format!("The event {event} is due now. A running relay moves it to the outbox.")
+    },
 };

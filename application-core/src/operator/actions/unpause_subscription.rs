@@ -15,6 +15,6 @@ pub(super) static DESCRIPTOR: Descriptor = Descriptor {
     options: &[],
     success: |subscription, outcome| {
         let records = &outcome["records"];
-        format!("{subscription}: unpaused; records queued for retry: {records}")
+        format!("Unpaused {subscription}. Records queued for retry: {records}.")
     },
 };

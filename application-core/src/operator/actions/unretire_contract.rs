@@ -13,5 +13,5 @@ pub(super) static DESCRIPTOR: Descriptor = Descriptor {
     summary: "Accept appends of a retired contract version again",
     subject: Some(super::retire_contract::VERSION),
     options: &[],
-    success: |version, _| format!("{version}: appends are accepted again"),
+    success: |version, _| format!("Appends of {version} are accepted again."),
 };

@@ -3,6 +3,7 @@
 //!
 //! Invariant: only a database that is marked for development discloses anything here.
 
+use crate::inbox::ports::Consumer;
 use crate::operator::ports::HeldRecord;
 use crate::store::StoreError;
 use domain_core::identity::EventId;
@@ -25,6 +26,13 @@ pub trait DevelopmentView: Send + Sync {
     /// A stored record's failed attempts, with their responses.
     /// MUST be empty unless the database is marked.
     async fn failed_attempts(&self, record: &HeldRecord) -> Result<Vec<Value>, StoreError>;
+
+    /// The same for an event's records that the consumer no longer stores.
+    async fn past_attempts(
+        &self,
+        event: &EventId,
+        consumer: &Consumer,
+    ) -> Result<Vec<Value>, StoreError>;
 }
 
 impl fmt::Debug for dyn DevelopmentView {

@@ -124,6 +124,8 @@ pub struct PendingRetry {
 pub struct RetryDetails {
     /// The aggregate's type, a space and its id, if the record names one.
     pub aggregate: Option<String>,
+    /// Its tenant; `None` if the record is no longer stored.
+    pub tenant: Option<String>,
     /// Its contract, followed by `.vN` if the version is known.
     pub contract: Option<String>,
     /// Whether this database's outbox has the event.

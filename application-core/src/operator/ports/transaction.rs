@@ -25,6 +25,7 @@ use domain_core::authority::{Authority, Epoch};
 use domain_core::bulk::{BulkState, BulkStep, Pace};
 use domain_core::command::{Command, Update};
 use domain_core::delivery::Disposition;
+use domain_core::hashing::PartitionKey;
 use domain_core::identity::{CommandId, EventId, LogicalDestinationId};
 use domain_core::instant::DatabaseInstant;
 use serde_json::Value;
@@ -81,6 +82,11 @@ pub trait ControlTransaction: CommandTransaction {
 
     /// Pauses or resumes delivery, and returns whether that changed anything.
     async fn set_paused(&mut self, pause: &PauseTarget, paused: bool) -> Result<bool, Self::Error>;
+
+    /// The position of an event of a paused aggregate, if the store has noted one.
+    async fn event_of_pause(&mut self, _key: &PartitionKey) -> Result<Option<i64>, Self::Error> {
+        Ok(None)
+    }
 
     /// Freezes or unfreezes appends, and returns whether that changed anything.
     async fn set_frozen(&mut self, frozen: bool) -> Result<bool, Self::Error>;

@@ -115,6 +115,14 @@ pub enum AttemptEnd {
     },
 }
 
+impl AttemptEnd {
+    /// Whether the broker rejected one of several events, without saying which.
+    pub fn may_blame_another_event(&self) -> bool {
+        matches!(self, Self::NotAcknowledged { failure: Some(failure), others: 1.. }
+            if failure.class.is_of_a_record())
+    }
+}
+
 /// An entry in a list: an event that has failed at some time, or the first event of a paused
 /// aggregate.
 #[derive(Debug, Clone, PartialEq, Eq)]

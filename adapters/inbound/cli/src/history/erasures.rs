@@ -25,8 +25,8 @@ const BATCH_PAUSE: Duration = application_core::jobs::BULK_STEP_PAUSE;
 #[derive(Debug, Args)]
 #[command(group(ArgGroup::new("subject").required(true).multiple(true)))]
 pub struct Erase {
-    /// Aggregate ID, without the aggregate type; it matches every type and tenant unless you name
-    /// one
+    /// The aggregate's ID, or its type and ID as one argument; it matches every type and tenant
+    /// unless you name one
     #[arg(long, value_name = "ID", group = "subject")]
     aggregate: Option<String>,
     /// Only the aggregate of this type

@@ -2,6 +2,6 @@
 
 mod list;
 pub(crate) mod records;
-mod render;
+pub(crate) mod render;
 pub(crate) mod replay;
 pub(crate) mod subscriptions;

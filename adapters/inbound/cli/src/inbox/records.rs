@@ -20,7 +20,7 @@ use library_operator_api::wire::{ReasonRequest, RecordActionRequest, RecordSelec
 pub enum Inbox {
     /// List held records, oldest first; each blocks its key until it is retried or skipped
     List(super::list::List),
-    /// Show a stored record's failed attempts with response excerpts. Audited; needs outbox:payload
+    /// Show a stored record's failed attempts with a webhook's responses or a worker's errors. Audited; needs outbox:payload
     Attempts {
         /// Record ID from `inbox list` (CONSUMER:TOPIC:PARTITION:OFFSET)
         record: String,

@@ -8,6 +8,7 @@ use crate::operator::suggestion::{action_on, action_with};
 use application_core::shell::option;
 use domain_core::topic::LogTopic;
 use library_operator_api::attempts::{FailedAttempt, RetryLine, next_attempt};
+use library_operator_api::dead_letters::DeadLetterCount;
 use library_operator_api::inbox::HeldLine;
 use library_operator_api::records::RecordCounts;
 use library_operator_api::replay::ReplayLine;
@@ -42,7 +43,10 @@ pub(super) fn held_record(held: &HeldLine) -> String {
         held.record,
         plural(held.blocks, "later record"),
         held.since,
-        prefixed("  ", details.and_then(|details| details.aggregate.as_deref()).map(one_line)),
+        prefixed(
+            "  ",
+            details.and_then(|details| details.aggregate_name()).as_deref().map(one_line)
+        ),
         prefixed("  ", details.and_then(|details| details.contract.as_deref()).map(one_line)),
         one_line(&held.failure)
     )
@@ -80,7 +84,7 @@ pub(super) fn retrying_record(retry: &RetryLine) -> String {
     );
     if let Some(details) = &retry.details {
         let cause = details.failures.last().map(|latest| &latest.reason);
-        for text in details.aggregate.iter().chain(&details.contract).chain(cause) {
+        for text in details.aggregate_name().iter().chain(&details.contract).chain(cause) {
             let _ = write!(line, "  {}", one_line(text));
         }
     }
@@ -150,10 +154,13 @@ pub(super) fn subscription(subscription: &SubscriptionLine) -> String {
         subscription.held,
         subscription.retrying,
         subscription.reported_at.as_deref().unwrap_or("never"),
-        if subscription.failing { "  failing" } else { "" }
+        prefixed("  ", warning(subscription))
     )];
     lines.extend(subscription.workers.then(|| "delivers to workers".to_owned()));
     lines.extend(subscription.reason.clone());
+    for missing in &subscription.missing_workers {
+        lines.push(format!("no worker for {} since {}", missing.contract, missing.since));
+    }
     lines.extend(
         subscription.paused_seconds.map(|seconds| format!("paused by an operator {seconds} s ago")),
     );
@@ -171,9 +178,19 @@ pub(super) fn subscription(subscription: &SubscriptionLine) -> String {
         )
     }));
 
+    if let Some(DeadLetterCount { count, latest }) = &subscription.dead_letters {
+        let cause = latest.cause_and_topic();
+        lines.push(format!("dead letters: {count}, the latest at {} {cause}", latest.at));
+    }
+
     let losses = subscription.possible_loss.iter();
     lines.extend(losses.map(|loss| format!("topic replaced: {loss}")));
     lines.join(INDENT)
+}
+
+/// What is wrong with an active subscription, in lower case.
+pub(crate) fn warning(subscription: &SubscriptionLine) -> Option<String> {
+    subscription.warning().map(|name| name.to_ascii_lowercase().replace('_', " "))
 }
 
 /// A consumer that reads its topic itself, and uses the database only to discard duplicates.

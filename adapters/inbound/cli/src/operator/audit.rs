@@ -10,6 +10,7 @@ use domain_core::audit::{AuditCheck, AuditRow};
 use library_operator_api::approvals::AuditSearch;
 use library_operator_api::audit::AuditLine;
 use library_operator_api::audit::AuditPage;
+use library_operator_api::view::PauseLine;
 use serde::Serialize;
 use std::path::{Path, PathBuf};
 
@@ -17,14 +18,15 @@ use std::path::{Path, PathBuf};
 pub enum Audit {
     /// List operator actions and denied requests, newest first
     List {
-        /// Filter by subject: an event ID, ordering key, destination, bulk action ID or "outbox"
+        /// Filter by subject: an event ID, a paused aggregate's ID or ordering key, a destination,
+        /// a bulk action ID or "outbox"
         #[arg(long)]
         subject: Option<String>,
         /// Filter by operator name
         #[arg(long)]
         operator: Option<String>,
-        /// Filter by action: as the list shows it, such as denied, or by its command, such as skip
-        /// or requeue
+        /// Filter by action: as the list shows it, such as "Pause publishing" or denied, or by its
+        /// command, such as skip or requeue
         #[arg(long)]
         action: Option<String>,
         /// Filter by incident or change ticket
@@ -83,12 +85,16 @@ impl Audit {
     }
 }
 
-/// A row with its approval. Exports omit the approval, which is derived and not covered by the
-/// hash chain.
+/// A row with its aggregate and approval. Exports omit those, which are derived and not covered by
+/// the hash chain.
 #[derive(Serialize)]
 struct Listed<'a> {
     #[serde(flatten)]
     row: &'a AuditLine,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    aggregate: Option<&'a String>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    tenant: Option<&'a String>,
     #[serde(rename = "approvedBy", skip_serializing_if = "Option::is_none")]
     approved_by: Option<&'a String>,
     #[serde(rename = "unverifiedReference", skip_serializing_if = "Option::is_none")]
@@ -100,8 +106,11 @@ async fn list(session: &Session, query: &AuditSearch, limit: usize) -> anyhow::R
         let page: AuditPage = serde_json::from_value(page)?;
         for row in &page.rows {
             let approval = page.approval(row.number);
+            let pause = page.pause(row);
             let listed = Listed {
                 row,
+                aggregate: pause.and_then(|pause| pause.aggregate.as_ref()),
+                tenant: pause.and_then(|pause| pause.tenant.as_ref()),
                 approved_by: approval.and_then(|approval| approval.approved_by.as_ref()),
                 unverified_reference: approval
                     .and_then(|approval| approval.unverified_reference.as_ref()),
@@ -109,7 +118,9 @@ async fn list(session: &Session, query: &AuditSearch, limit: usize) -> anyhow::R
             if session.json {
                 print_unescaped(serde_json::to_string(&listed)?)?;
             } else {
-                print_data(render::audit_row(row, approval))?;
+                let subject = pause.and_then(PauseLine::aggregate_in_words);
+                let subject = subject.as_ref().unwrap_or(&row.subject);
+                print_data(render::audit_row(row, subject, approval))?;
             }
         }
         Ok(page.rows.len())

@@ -3,10 +3,12 @@
 
 use super::action::{Justification, with_retry_hint};
 use super::session::{Session, segment};
+use super::suggestion;
 use crate::Exit;
 use application_core::operator::actions::{ActionKind, Descriptor, Format};
 use clap::{Arg, ArgMatches, Args as _, Command, FromArgMatches as _};
 use library_operator_api::wire::ReasonRequest;
+use serde_json::Value;
 
 /// A parsed subcommand. The API validates its arguments.
 #[derive(Debug)]
@@ -104,7 +106,25 @@ impl Described {
         let key = self.why.key();
         let outcome = session.post(path.trim_start_matches('/'), &key, &request).await;
         let outcome = with_retry_hint(outcome, None, &key)?;
-        session.print(&outcome, |outcome| (self.descriptor.success)(subject, outcome))?;
+        session.print(&outcome, |outcome| result(self.descriptor, subject, outcome))?;
         Ok(Exit::Done)
+    }
+}
+
+/// An action's message. If the action has created a bulk action, that one's commands follow.
+fn result(descriptor: &Descriptor, subject: &str, outcome: &Value) -> String {
+    let message = (descriptor.success)(subject, outcome);
+    let Some(id) = outcome["bulkId"].as_str() else {
+        return message;
+    };
+
+    if descriptor.name == ActionKind::CompensateBulk.descriptor().name {
+        format!(
+            "{id}  PREVIEWED  {message}\nOne operator approves it: {}\nA different one starts it: {}",
+            suggestion::action_on("bulk approve", id),
+            suggestion::action_on("bulk apply", id)
+        )
+    } else {
+        format!("{message}\nTo follow it: {}", suggestion::read_of("bulk follow", id))
     }
 }

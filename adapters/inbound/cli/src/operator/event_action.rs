@@ -200,7 +200,14 @@ impl ById {
                 let EventVersion { delivery_generation, row_version } = match event.version {
                     Some(version) => version,
                     None => {
-                        let current = session.get::<EventDetails>(&path(id)).await?;
+                        let mut current = session.get::<EventDetails>(&path(id)).await;
+                        if let Err(CallError::Refused(problem)) = &mut current
+                            && problem.permission.is_some()
+                        {
+                            problem.detail += " To act without reading the event, give its version \
+                                               as ID@GENERATION.VERSION.";
+                        }
+                        let current = current?;
                         EventVersion {
                             delivery_generation: current.delivery_generation,
                             row_version: current.row_version,

@@ -129,7 +129,7 @@ impl Pause {
             Some(name) => ("DESTINATION", name),
             None => ("EVERYTHING", String::new()),
         };
-        set_paused(session, kind, name, pause == Switch::On, &self.why).await
+        set_paused(session, kind, name, None, pause == Switch::On, &self.why).await
     }
 }
 
@@ -139,18 +139,19 @@ pub(crate) async fn set_paused(
     session: &Session,
     kind: &str,
     name: String,
+    tenant: Option<String>,
     paused: bool,
     why: &Justification,
 ) -> anyhow::Result<Exit> {
     // For the message, a name that is not an ordering key is taken as an aggregate's name.
     let aggregate = PartitionKey::from_stored(&name).is_err().then(|| name.clone());
-    let target = PauseLine { kind: kind.to_owned(), name: name.clone(), aggregate };
+    let target = PauseLine { aggregate, tenant: tenant.clone(), ..PauseLine::new(kind, &name) };
     let message = if paused {
         format!("paused delivery for {target}; appends continue")
     } else {
         format!("removed the pause on {target}")
     };
-    let request = PauseRequest { kind: kind.to_owned(), name, paused, ..why.request() };
+    let request = PauseRequest { kind: kind.to_owned(), name, tenant, paused, ..why.request() };
     session.execute("fences", why, &request, message).await
 }
 

@@ -19,8 +19,9 @@ use library_operator_api::causes::Cause;
 use library_operator_api::event_actions::EventActions;
 use library_operator_api::history::{HistoryLine, Replacement, TimelineEntry};
 use library_operator_api::inbox::HeldRecords;
+use library_operator_api::tenant;
 use library_operator_api::view::EventDetails;
-use library_operator_api::view::{EventLine, OutboxStatus};
+use library_operator_api::view::{EventLine, OutboxStatus, PauseLine};
 use std::fmt::Write as _;
 
 /// The API stops counting parked events, the events of a cause, and blocked aggregates at this
@@ -33,7 +34,7 @@ pub(crate) fn event(event: &EventLine) -> String {
         "{}  {}  {}  {}  since {}{}",
         event.event_id,
         event.state,
-        event.aggregate,
+        tenant::qualify(&event.aggregate, Some(&event.tenant)),
         parked(event.blocks),
         event.since,
         prefixed("  ", event.failure.as_ref())
@@ -60,7 +61,8 @@ pub(crate) fn history_line(event: &HistoryLine) -> String {
     }
 
     for delivery in &event.subscriptions {
-        let state = if delivery.is_unpublished() { "NOT_PUBLISHED" } else { &delivery.state };
+        let is_unsent = delivery.is_unpublished() || delivery.awaits_publication();
+        let state = delivery.reason.as_ref().filter(|_| is_unsent).unwrap_or(&delivery.state);
         let _ = write!(text, "  {}={state}", delivery.name());
     }
     text += &prefixed("  replaces ", event.replaces.as_ref().map(replacement));
@@ -96,18 +98,15 @@ pub(crate) fn parked(events: u64) -> String {
 pub(crate) fn aggregate(first: &EventLine) -> String {
     let id = &first.event_id;
     let key = &first.record_key;
-    let aggregate = &first.aggregate;
+    let aggregate = tenant::qualify(&first.aggregate, Some(&first.tenant));
     let since = &first.since;
 
     match State::from_name(&first.state) {
         // The first event has not failed, so a pause holds it back.
         Some(State::Ready) => format!(
-            "{aggregate}  paused by an operator  {} pending  oldest since {since}\n  \
-             reason:  {}\n  \
-             unpause: {}",
+            "{aggregate}  paused by an operator  {} pending  oldest since {since}{}",
             capped(first.blocks + 1, COUNT_LIMIT),
-            suggestion::read(&format!("audit list --subject {key}")),
-            suggestion::action_on("aggregates unpause", key)
+            pause_commands(key)
         ),
         _ => format!(
             "{aggregate}  blocked behind a failed event ({})  {}  since {since}{}\n  \
@@ -118,6 +117,21 @@ pub(crate) fn aggregate(first: &EventLine) -> String {
             suggestion::read_of("events show", id)
         ),
     }
+}
+
+/// A paused aggregate that has no waiting event.
+pub(crate) fn idle_pause(pause: &PauseLine) -> String {
+    let aggregate = pause.aggregate_in_words().unwrap_or_else(|| pause.name.clone());
+    format!("{aggregate}  paused by an operator{}", pause_commands(&pause.name))
+}
+
+/// The lines with the commands that explain and remove the pause of an ordering key.
+fn pause_commands(key: &str) -> String {
+    format!(
+        "\n  reason:  {}\n  unpause: {}",
+        suggestion::read(&format!("audit list --subject {key}")),
+        suggestion::action_on("aggregates unpause", key)
+    )
 }
 
 pub(crate) fn cause(cause: &Cause) -> String {
@@ -196,7 +210,8 @@ pub(crate) fn event_details(actions: Option<&EventActions>, event: &EventDetails
         let name = delivery.name();
         let state = &delivery.state;
         let _ = write!(text, "{INDENT}{:<13} {name}: {state}", "subscription");
-        if delivery.is_unsubscribed() || delivery.is_unpublished() {
+        if delivery.is_unsubscribed() || delivery.is_unpublished() || delivery.awaits_publication()
+        {
             let _ = write!(text, " ({delivery})");
         }
     }
@@ -214,6 +229,17 @@ pub(crate) fn event_details(actions: Option<&EventActions>, event: &EventDetails
                 "\n\nSubscription {} holds this event. For the next steps:\n  {}",
                 delivery.name(),
                 suggestion::read_of("inbox show", record)
+            );
+        }
+
+        if let Some(topic) = delivery.current_dead_letter().and_then(|sent| sent.topic.as_ref()) {
+            let flags = [option("--topic", topic), option("--event", &event.event_id)].join(" ");
+            let _ = write!(
+                text,
+                "\n\nSubscription {} dead-lettered this event. Fix the cause, and then preview its \
+                 replay:\n  {}",
+                delivery.name(),
+                suggestion::action_with("replay count", &delivery.consumer, &flags)
             );
         }
     }
@@ -462,7 +488,7 @@ pub(crate) fn one_line(text: &str) -> String {
     escaped.collect()
 }
 
-pub(crate) fn audit_row(row: &AuditLine, approval: Option<&Approval>) -> String {
+pub(crate) fn audit_row(row: &AuditLine, subject: &str, approval: Option<&Approval>) -> String {
     let mut text = format!(
         "{}  {}  {}  {} ({})  {}",
         row.number,
@@ -470,7 +496,7 @@ pub(crate) fn audit_row(row: &AuditLine, approval: Option<&Approval>) -> String 
         row.operator,
         row.title(),
         row.act,
-        row.subject
+        subject
     );
     text += &prefixed("  ", row.reason.as_ref());
     if let Some(reference) = &row.reference {

@@ -94,7 +94,7 @@ fn tables(status: &DeploymentStatus) -> [Option<String>; 5] {
             subscription.held.to_string(),
             subscription.retrying.to_string(),
             subscription.oldest_retry_seconds.map_or_else(|| "-".to_owned(), duration),
-            if subscription.failing { "failing" } else { "" }.to_owned(),
+            crate::inbox::render::warning(subscription).unwrap_or_default(),
         ]
     });
 

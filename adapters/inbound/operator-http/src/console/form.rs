@@ -153,8 +153,7 @@ pub(crate) fn sheet(
 pub(crate) fn label_errors(mut error: ErrorPage, action: &Action) -> ErrorPage {
     let fields = action.all_fields();
     for field in fields.iter().filter(|field| !field.option.is_empty()) {
-        let flag = format!("`{}`", field.option);
-        error.0.detail = error.0.detail.replace(&flag, &format!("\"{}\"", field.label));
+        error.0.detail = field.labelled_in(&error.0.detail);
     }
     error.labelled(&Vec::from_iter(fields.iter().map(|field| (field.name, field.label))))
 }

@@ -8,6 +8,7 @@ use super::context::{Context, url};
 use super::words::label;
 use super::{banner, confirmation, navigation, runbooks};
 use crate::api::ApiError;
+use crate::api::problem::Code;
 use application_core::operator::Principal;
 use axum::http::StatusCode;
 use axum::response::{self, IntoResponse, Response};
@@ -258,10 +259,18 @@ impl ErrorPage {
         let Self(problem) = self;
         // For a record that is no longer held, `current` has only its event's id, and no state.
         let current = problem.current.as_ref().filter(|current| current.event_id.is_none());
+        // The API names the state and its steps as a program sends them. The page shows both in words.
+        let is_wrong_state = current.is_some() && problem.code == Code::NO_SUCH_STEP.as_str();
+        let detail = if is_wrong_state {
+            "Nothing was changed, because the current state does not allow this action."
+        } else {
+            &problem.detail
+        };
+
         html! {
             div.refused role="alert" {
                 p {
-                    (prose(&problem.detail))
+                    (prose(detail))
                     @if !problem.code.is_empty() { " " code { (problem.code) } }
                 }
                 @if !problem.errors.is_empty() {

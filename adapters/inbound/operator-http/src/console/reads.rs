@@ -1,5 +1,5 @@
-//! Renders a payload or a webhook's responses. Reading them is an audited action, so each page
-//! answers a form's POST and has no URL of its own.
+//! Renders a payload, a webhook's responses or a worker's errors. Reading them is an audited
+//! action, so each page answers a form's POST and has no URL of its own.
 //!
 //! Invariant: a payload or a response body is shown as text, whatever its content type.
 
@@ -26,7 +26,10 @@ pub(super) fn result(
 ) -> Option<Response> {
     let (title, body) = match word {
         PAYLOAD => ("Payload", payload(&serde_json::from_value(result).ok()?, back)),
-        RESPONSES => ("Responses", responses(&serde_json::from_value(result).ok()?, back, subject)),
+        RESPONSES => {
+            let failed = serde_json::from_value(result).ok()?;
+            (heading(&failed), responses(&failed, back, subject))
+        }
         _ => return None,
     };
     Some(page(context, title, &body))
@@ -50,16 +53,27 @@ fn responses(failed: &FailedAttempts, back: &str, subject: &Html) -> Html {
     } }
 }
 
-/// A record's failed attempts with their responses.
+/// What the excerpts of these attempts are.
+pub(crate) fn heading(failed: &FailedAttempts) -> &'static str {
+    if failed.are_from_worker() { "Errors" } else { "Responses" }
+}
+
+/// A record's failed attempts with their responses or errors.
 pub(crate) fn attempts(failed: &FailedAttempts) -> Html {
+    let (excerpt, absent, empty) = if failed.are_from_worker() {
+        ("the worker's error", "The worker reported no error.", "The error had no message.")
+    } else {
+        ("the webhook's response", "There was no response.", "The response had no body.")
+    };
+
     html! {
-        p.fine { "Failed attempts, newest first, each with the start of the webhook's response or of the worker's error." }
+        p.fine { "Failed attempts, newest first, each with the start of " (excerpt) "." }
         ol.story { @for attempt in failed.attempts.iter().rev() { li {
             (timestamp(&attempt.at))
             p { (attempt.reason) }
             @match attempt.excerpt.as_deref() {
-                None => p.fine { "There was no response." },
-                Some("") => p.fine { "The response had no body." },
+                None => p.fine { (absent) },
+                Some("") => p.fine { (empty) },
                 Some(excerpt) => pre { (excerpt) },
             }
         } } }

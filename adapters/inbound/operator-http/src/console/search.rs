@@ -7,8 +7,10 @@
 use super::context::{Context, Params, segment, url};
 use super::page::{ErrorPage, page};
 use super::table::table;
+use crate::history::console::erased_event;
 use axum::response::{IntoResponse as _, Redirect, Response};
-use library_operator_api::view::Events;
+use library_operator_api::tenant;
+use library_operator_api::view::{EventLine, Events};
 use maud::html;
 use serde_json::Value;
 
@@ -69,7 +71,7 @@ pub(crate) async fn search(context: Context, params: Params) -> Result<Response,
 
 /// Everything that has exactly this id or name.
 async fn find_by_id(context: &Context, id: &str) -> Result<Vec<Match>, ErrorPage> {
-    let mut matches = Vec::from_iter(aggregate(context, id, None).await?);
+    let mut matches = Vec::from_iter(aggregate(context, id, None, None).await?);
     // A record's id always has colons, which tells it from the other routes below `/inbox`.
     let record = Object { name: "Held record", api: "/inbox", pages: "/console/inbox" };
     let record = id.contains(':').then_some(&record);
@@ -105,27 +107,34 @@ async fn find_by_id(context: &Context, id: &str) -> Result<Vec<Match>, ErrorPage
     Ok(matches)
 }
 
-/// Matches an aggregate that is written with its type, an ordering key, or an object that only the
-/// audit log remembers.
+/// Matches an aggregate that is written with its type, an ordering key, an erased event, or an
+/// object that only the audit log remembers.
 async fn find_indirectly(context: &Context, text: &str) -> Result<Option<Match>, ErrorPage> {
     let blocked = blocked_aggregate(context, text).await?;
     // An aggregate's full name is `TYPE ID`.
-    let full_name = blocked.as_deref().unwrap_or(text);
+    let (full_name, tenant) = match &blocked {
+        Some(first) => (first.aggregate.as_str(), tenant::named(&first.tenant)),
+        None => tenant::split(text).map_or((text, None), |(name, tenant)| (name, Some(tenant))),
+    };
     if let Some((aggregate_type, id)) = full_name.split_once(' ')
-        && let Some(found) = aggregate(context, id, Some(aggregate_type)).await?
+        && let Some(found) = aggregate(context, id, Some(aggregate_type), tenant).await?
     {
         return Ok(Some(found));
+    }
+
+    if erased_event::erasure_of(context, text).await?.is_some() {
+        return Ok(Some(("Erased event", format!("/console/events/{}", segment(text)))));
     }
     audited(context, "Audit subject", "subject", text).await
 }
 
-/// The name, as `TYPE ID`, of the blocked aggregate that has this ordering key.
-async fn blocked_aggregate(context: &Context, key: &str) -> Result<Option<String>, ErrorPage> {
+/// The first event of the blocked aggregate that has this ordering key.
+async fn blocked_aggregate(context: &Context, key: &str) -> Result<Option<EventLine>, ErrorPage> {
     let mut cursor = Some("0".to_owned());
     while let Some(after) = cursor {
         let page: Events = context.get(&format!("/scopes?limit=1000&cursor={after}")).await?;
         if let Some(first) = page.events.into_iter().find(|event| event.record_key == key) {
-            return Ok(Some(first.aggregate));
+            return Ok(Some(first));
         }
         cursor = page.next_cursor;
     }
@@ -137,8 +146,9 @@ async fn aggregate(
     context: &Context,
     id: &str,
     aggregate_type: Option<&str>,
+    tenant: Option<&str>,
 ) -> Result<Option<Match>, ErrorPage> {
-    let filter = Params::default().with("aggregate", Some(id));
+    let filter = Params::default().with("aggregate", Some(id)).with("tenant", tenant);
     let typed_query = filter.with("aggregateType", aggregate_type).query();
     // The API filters a page by type only after reading it, so one row might hide a match.
     let limit = if aggregate_type.is_some() { 1_000 } else { 1 };

@@ -7,6 +7,7 @@ use super::action::Action;
 use super::context::{Params, segment, url};
 use super::page::{ErrorPage, quantity};
 use super::words;
+use library_operator_api::tenant;
 use maud::{Html, html};
 
 /// A selected row is the parameter with this prefix and its id.
@@ -38,9 +39,20 @@ pub(crate) fn event_link(id: &str) -> Html {
 }
 
 /// A link to an aggregate's history. `aggregate` is its type, a space and its id.
-pub(crate) fn aggregate_link(aggregate: &str) -> Html {
+pub(crate) fn aggregate_link(aggregate: &str, tenant: Option<&str>) -> Html {
     let (kind, id) = aggregate.split_once(' ').unwrap_or(("", aggregate));
-    html! { span.kind { (kind) " " } a href=(url("/console/history", &[("aggregate", id)])) title=(aggregate) { (id) } }
+    let mut filter = vec![("aggregate", id)];
+    filter.extend(tenant.and_then(tenant::named).map(|tenant| ("tenant", tenant)));
+    html! {
+        span.kind { (kind) " " }
+        a href=(url("/console/history", &filter)) title=(tenant::qualify(aggregate, tenant)) { (id) }
+        (of_tenant(tenant))
+    }
+}
+
+/// The words that follow the name of an aggregate that has a tenant.
+pub(crate) fn of_tenant(tenant: Option<&str>) -> Html {
+    html! { @if let Some(tenant) = tenant.and_then(tenant::named) { span.kind.tenant { " of tenant " (tenant) } } }
 }
 
 /// The header of the column of checkboxes. The script adds a checkbox that selects all rows.

@@ -34,6 +34,15 @@ pub(crate) fn verb(disposition: &str) -> String {
     })
 }
 
+/// A consumer in words. In the API, `NAME@N` is the consumer during its Nth replay that reprocesses
+/// events.
+pub(crate) fn consumer(name: &str) -> String {
+    match name.split_once('@') {
+        Some((name, generation)) => format!("{name} (reprocessing {generation})"),
+        None => name.to_owned(),
+    }
+}
+
 /// A name or phrase with a capital, and with spaces for underscores.
 pub(crate) fn sentence_case(name: &str) -> String {
     let mut text = name.to_ascii_lowercase().replace('_', " ");
@@ -105,6 +114,7 @@ mod tests {
             ["On hold", "Dead lettered", "", "É"]
         );
         assert_eq!(["HOLD", "SKIP_WITH_GAP"].map(verb), ["Hold", "Skip"]);
+        assert_eq!(["billing", "billing@2"].map(consumer), ["billing", "billing (reprocessing 2)"]);
     }
 
     #[test]

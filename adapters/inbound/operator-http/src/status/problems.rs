@@ -7,6 +7,7 @@ use crate::console::page::{bare_command, duration, prose};
 use crate::console::runbooks;
 use crate::inbox::console::filters::{HELD, RETRYING};
 use crate::inbox::console::record_actions::required_permissions;
+use crate::inbox::console::replay_actions::dead_letter_replay;
 use crate::operator::console::aggregates::pause_url;
 use crate::operator::console::described::prefilled;
 use application_core::operator::Principal;
@@ -83,7 +84,18 @@ fn actions(
         return Vec::new();
     };
 
+    // A subscription has a line for each of its topics.
+    let lines = || status.subscriptions.iter().filter(|subscription| subscription.name == name);
     let problem_code = problem.code.as_str();
+    if problem_code == code::DEAD_LETTER
+        && let Some(letters) = lines().find_map(|line| line.dead_letters.as_ref())
+    {
+        let LinkedAction { form_url, action } =
+            dead_letter_replay(principal, name, &letters.latest, None);
+        let offer = Offer { label: action.name.to_owned(), form_url };
+        return Vec::from_iter(action.unavailable.is_none().then_some(offer));
+    }
+
     let is_retrying = matches!(
         problem_code,
         code::SUBSCRIPTION_FAILING | code::DELIVERY_RETRIED | code::CONSUMER_WAITS
@@ -94,10 +106,7 @@ fn actions(
         return Vec::new();
     }
 
-    // A subscription has a line for each of its topics.
-    let lines = || status.subscriptions.iter().filter(|subscription| subscription.name == name);
     let is_running = lines().any(|line| line.paused_seconds.is_none());
-
     let mut actions = Vec::new();
     for (label, kind, suits) in [
         (format!("Pause subscription {name}"), ActionKind::PauseSubscription, is_retrying),
@@ -153,7 +162,7 @@ fn console_link(problem: &StatusProblem) -> Option<(&'static str, String)> {
             ("Unpause", url("/console/actions/unpause_subscription", &[("name", subscription)]))
         }
         (_, "inbox") => ("Show the held records", HELD.of_subscription(subscription)),
-        (_, "replay") => ("Start a replay", "/console/replays".to_owned()),
+        (_, "replay") => ("Show the replays", "/console/replays".to_owned()),
         (_, "subscriptions") => ("Show the subscriptions", "/console/inbox".to_owned()),
         (_, "reconciliation") => ("Show the reconciliation", "/console/recovery".to_owned()),
         _ => return None,

@@ -34,7 +34,8 @@ pub(crate) use replays::discard_cancelled_holds;
 
 use crate::history::search::record_dead_letter;
 use application_core::inbox::ports::{
-    ApplyError, AttemptInfo, Decisions, FailedAttempt, HoldOutcome, Inbox, Received, Record,
+    ApplyError, AttemptInfo, DeadLetter, Decisions, FailedAttempt, HoldOutcome, Inbox, Received,
+    Record,
 };
 use application_core::store::StoreError;
 use domain_core::inbox::{Answer, Trouble};
@@ -92,12 +93,12 @@ impl Inbox for PostgresInbox {
         Ok(forgotten.unsigned_abs())
     }
 
-    async fn dead_lettered(&self, record: &Record, failure: &Trouble) -> Result<(), StoreError> {
+    async fn dead_lettered(&self, record: &Record, letter: &DeadLetter) -> Result<(), StoreError> {
         let event_id = record.headers.id.as_deref();
         self.store
             .run(async |mut tx| {
                 tx.execute(decisions::remember(self, record)).await?;
-                record_dead_letter(tx, &self.consumer, event_id, failure).await
+                record_dead_letter(tx, &self.consumer, event_id, letter).await
             })
             .await
     }

@@ -171,8 +171,7 @@ fn decode_replay(row: Columns<'_>, inbox: &PostgresInbox) -> Decoded<Replay> {
     })
 }
 
-/// Whether each event is erased, was applied before the replay, was delivered by it, or none of
-/// these.
+/// Whether the replay delivers each event, and if not, why.
 async fn fates(
     mut tx: Tx,
     inbox: &PostgresInbox,
@@ -182,18 +181,22 @@ async fn fates(
     let records = Vec::from_iter(events.iter().map(|event| (&event.record, event.id.as_deref())));
     let erased = erased::erased(&mut tx, &inbox.consumer, &records).await?;
 
-    let applied = sqlx::query(include_str!("sql/replayed.sql"))
+    let states = sqlx::query(include_str!("sql/replayed.sql"))
         .bind(replay.as_str())
         .bind(Vec::from_iter(events.iter().map(|event| event.tenant.as_str())))
-        .bind(Vec::from_iter(events.iter().map(|event| event.id.as_deref())));
-    // True if the event was applied since the replay started, and false if it was finished before.
-    let applied: Vec<Option<bool>> = tx.fetch_and_commit(applied).await?.scalars()?;
+        .bind(Vec::from_iter(events.iter().map(|event| event.id.as_deref())))
+        .bind(Vec::from_iter(events.iter().map(|event| event.record.scope())));
+    let states: Vec<Option<String>> = tx.fetch_and_commit(states).await?.scalars()?;
 
-    let fates = erased.into_iter().zip(applied).map(|found| match found {
-        (true, _) => Fate::Erased,
-        (false, Some(false)) => Fate::Applied,
-        (false, Some(true)) => Fate::Delivered,
-        (false, None) => Fate::Undelivered,
+    let fates = erased.into_iter().zip(states).map(|(is_erased, state)| match state.as_deref() {
+        _ if is_erased => Fate::Erased,
+        Some("APPLIED") => Fate::Applied,
+        Some("SKIPPED") => Fate::Skipped,
+        Some("HELD") => Fate::Held,
+        Some("RETRYING") => Fate::Retrying,
+        Some("BLOCKED") => Fate::Blocked,
+        Some("DELIVERED") => Fate::Delivered,
+        _ => Fate::Undelivered,
     });
     Ok(fates.collect())
 }

@@ -203,7 +203,7 @@ async fn select_invalid(
     }
     if super::retired_contracts::is_retired(tx, contract, target).await? == Some(true) {
         return Ok(Err(Rejection::NotAllowed(format!(
-            "Version {target} of this contract is retired. Choose another, or run `countersign contracts unretire`."
+            "Version {target} of this contract is retired. Choose another, or run `countersign contracts unretire {contract}.v{target}`."
         ))));
     }
 

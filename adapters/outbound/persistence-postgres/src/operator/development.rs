@@ -4,6 +4,7 @@
 
 use super::holds;
 use crate::PostgresStore;
+use application_core::inbox::ports::Consumer;
 use application_core::operator::ports::HeldRecord;
 use application_core::operator::ports::development::DevelopmentView;
 use application_core::store::StoreError;
@@ -17,6 +18,9 @@ const FAILURES: &str = "SELECT (SELECT failures::text \
                           FROM countersign.inbox_hold, countersign.outbox_development \
                          WHERE (consumer_id, effect_generation, topic, partition, record_offset) \
                              = ($1, $2, $3, $4, $5))";
+const PAST_ATTEMPTS: &str = "SELECT (SELECT countersign.past_attempts(position, $2, $3)::text \
+                               FROM countersign.outbox_event, countersign.outbox_development \
+                              WHERE event_id = $1)";
 
 #[async_trait::async_trait]
 impl DevelopmentView for PostgresStore {
@@ -31,9 +35,28 @@ impl DevelopmentView for PostgresStore {
 
     async fn failed_attempts(&self, record: &HeldRecord) -> Result<Vec<Value>, StoreError> {
         let read = || holds::named(FAILURES, record).bind(record.offset);
-        match self.run_query(read).await?.json()? {
-            Value::Array(attempts) => Ok(attempts),
-            _ => Ok(Vec::new()),
-        }
+        Ok(elements(self.run_query(read).await?.json()?))
+    }
+
+    async fn past_attempts(
+        &self,
+        event: &EventId,
+        consumer: &Consumer,
+    ) -> Result<Vec<Value>, StoreError> {
+        let read = || {
+            sqlx::query(PAST_ATTEMPTS)
+                .bind(event.as_str())
+                .bind(consumer.id.as_str())
+                .bind(consumer.effect_generation)
+        };
+        Ok(elements(self.run_query(read).await?.json()?))
+    }
+}
+
+/// The elements of an array. Null has none.
+fn elements(array: Value) -> Vec<Value> {
+    match array {
+        Value::Array(elements) => elements,
+        _ => Vec::new(),
     }
 }

@@ -13,6 +13,7 @@ use application_core::operator::ports::rows;
 use application_core::operator::ports::rows::Row as _;
 use application_core::operator::ports::{Applied, ControlTransaction, PauseTarget, Refusal};
 use domain_core::authority::{Authority, Epoch};
+use domain_core::hashing::PartitionKey;
 use domain_core::identity::{CommandId, LogicalDestinationId};
 use serde_json::json;
 use sqlx::AssertSqlSafe;
@@ -79,6 +80,12 @@ impl ControlTransaction for Tx {
                 .await?;
         }
         Ok(true)
+    }
+
+    async fn event_of_pause(&mut self, key: &PartitionKey) -> Result<Option<i64>> {
+        let find = "SELECT event_position FROM countersign.outbox_fence \
+                     WHERE kind = 'SCOPE' AND name = $1";
+        self.scalar(sqlx::query(find).bind(key.as_str())).await
     }
 
     async fn set_frozen(&mut self, frozen: bool) -> Result<bool> {

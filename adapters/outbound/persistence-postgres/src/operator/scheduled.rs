@@ -8,6 +8,7 @@ use crate::errors::{Fault, Result};
 use crate::store::Tx;
 use application_core::operator::actions::Rejection;
 use application_core::operator::ports::scheduled::{Schedule, ScheduleFilter, SchedulePage};
+use application_core::shell;
 use application_core::store::StoreError;
 use domain_core::audit::AuditEntry;
 use domain_core::identity::EventId;
@@ -59,14 +60,14 @@ pub(super) async fn cancel(tx: &mut Tx, event: &str) -> Result<Result<Value, Rej
     let delete = "DELETE FROM countersign.outbox_scheduled WHERE event_id = $1 \
                   RETURNING json_build_object('contract', contract_id || '.v' || payload_version, 'dueAt', due_at)::text";
     let deleted = tx.fetch(sqlx::query(delete).bind(event)).await?;
-    Ok(if deleted.is_empty() { Err(not_scheduled()) } else { Ok(deleted.json()?) })
+    Ok(if deleted.is_empty() { Err(not_scheduled(event)) } else { Ok(deleted.json()?) })
 }
 
 pub(super) async fn send_now(tx: &mut Tx, event: &str) -> Result<Result<Value, Rejection>> {
     let send = "SELECT details::text, suspended, due FROM countersign.send_scheduled_now($1)";
     let before = tx.fetch(sqlx::query(send).bind(event)).await?;
     let Some((details, suspended, due)) = before.optional()? else {
-        return Ok(Err(not_scheduled()));
+        return Ok(Err(not_scheduled(event)));
     };
 
     Ok(match (suspended, due) {
@@ -92,10 +93,9 @@ pub(super) async fn restore(tx: &mut Tx) -> Result<Result<Value, Rejection>> {
     })
 }
 
-fn not_scheduled() -> Rejection {
-    Rejection::NotFound(
-        "No scheduled event has this ID. \
-         If it has entered the outbox, `countersign events show` finds it."
-            .to_owned(),
-    )
+fn not_scheduled(event: &str) -> Rejection {
+    Rejection::NotFound(format!(
+        "No scheduled event has this ID. If it has entered the outbox, `{}` finds it.",
+        shell::command("events show", event)
+    ))
 }

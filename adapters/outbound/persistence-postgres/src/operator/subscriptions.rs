@@ -234,6 +234,7 @@ struct SubscriptionMinute {
 fn retry_details(row: Columns<'_>) -> Result<RetryDetails> {
     Ok(RetryDetails {
         aggregate: row.get("aggregate")?,
+        tenant: row.get("tenant_scope")?,
         contract: row.get("contract")?,
         in_outbox: row.get("in_outbox")?,
         failures: serde_json::from_str(row.text("failures")?)

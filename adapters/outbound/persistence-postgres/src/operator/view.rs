@@ -330,7 +330,7 @@ pub(super) fn bind<'q>(query: Statement<'q>, filter: &Filter) -> Statement<'q> {
 }
 
 /// An optional list as a parameter of type `text[]`.
-pub(super) fn texts<T: AsRef<str>>(values: Option<&[T]>) -> Option<Vec<String>> {
+pub(crate) fn texts<T: AsRef<str>>(values: Option<&[T]>) -> Option<Vec<String>> {
     let owned = |values: &[T]| values.iter().map(|value| value.as_ref().to_owned()).collect();
     values.map(owned)
 }

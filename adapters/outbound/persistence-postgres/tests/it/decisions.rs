@@ -4,7 +4,7 @@
 //! another record. The tests change the state with the statements that earlier releases run.
 
 use crate::test_db::{Login, run};
-use application_core::inbox::ports::{Handler, Inbox as _, Record};
+use application_core::inbox::ports::{DeadLetter, Handler, Inbox as _, Record};
 use conformance::suite::inbox::{consumer, event};
 use domain_core::inbox::{Trouble, TroubleClass};
 use sqlx::{AssertSqlSafe, Executor as _};
@@ -38,6 +38,7 @@ fn remembers_a_dead_letter_only_while_its_offset_can_be_fetched_again() {
         let mut owner = test_db.session(Login::Owner).await;
         let record = Record { topic: "t".into(), partition: 0, ..event("e", "k", OFFSET).record };
         let failure = Trouble::new(TroubleClass::HandlerFailed, "rejected");
+        let letter = DeadLetter { topic: "dead".to_owned(), failure, status: None };
 
         for (change, statement, remains) in [
             ("a commit past it", resume(OFFSET + 1, "CHECKPOINT"), false),
@@ -55,7 +56,7 @@ fn remembers_a_dead_letter_only_while_its_offset_can_be_fetched_again() {
             ("a commit behind the checkpoint", resume(OFFSET, "CHECKPOINT"), true),
         ] {
             owner.execute(SUBSCRIBE).await.unwrap();
-            inbox.dead_lettered(&record, &failure).await.unwrap();
+            inbox.dead_lettered(&record, &letter).await.unwrap();
             owner.execute(AssertSqlSafe(statement)).await.unwrap();
 
             let rows = owner.fetch_all("SELECT FROM inbox_decision").await.unwrap();

@@ -3,7 +3,8 @@
 
 use super::spans::Spans;
 use application_core::inbox::ports::{
-    ApplyError, AttemptInfo, Decisions, FailedAttempt, HoldOutcome, Inbox, Received, Record,
+    ApplyError, AttemptInfo, DeadLetter, Decisions, FailedAttempt, HoldOutcome, Inbox, Received,
+    Record,
 };
 use application_core::store::StoreError;
 use domain_core::inbox::{Answer, Trouble};
@@ -80,8 +81,8 @@ impl Inbox for TracedInbox {
         self.inbox.forget(older_than, limit).await
     }
 
-    async fn dead_lettered(&self, record: &Record, failure: &Trouble) -> Result<(), StoreError> {
-        self.inbox.dead_lettered(record, failure).await
+    async fn dead_lettered(&self, record: &Record, letter: &DeadLetter) -> Result<(), StoreError> {
+        self.inbox.dead_lettered(record, letter).await
     }
 
     async fn decisions(&self, topic: &str, partition: i32) -> Result<Decisions, StoreError> {

@@ -65,7 +65,7 @@ async fn lists_and_resends_records_that_were_deleted_unread() {
     assert_eq!((&first["eventId"], &first["offset"]), (&json!("e-3"), &json!(2)));
 
     let repaired = run_audited(&app, "reconciliation repair --subscription billing");
-    assert!(repaired.starts_with("events queued again: 6;"), "{repaired}");
+    assert!(repaired.starts_with("Events queued again: 6."), "{repaired}");
     billing.receives(10).await;
     await_discrepancies(&app, "NOT_CONSUMED", &ids([])).await;
 }

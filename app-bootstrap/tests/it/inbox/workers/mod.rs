@@ -18,7 +18,9 @@ use super::topics::fixture::{
     Billing, await_row_count, await_subscription, query_column, run_audited,
 };
 use crate::app::{TestApp, eventually};
+use crate::history::erasure::erase;
 use crate::receiver::append;
+use crate::runtime::dev_subscriptions::event_page;
 use crate::status::await_status_problems;
 use serde_json::{Value, json};
 use std::sync::Arc;
@@ -88,6 +90,14 @@ async fn a_failing_handler_holds_only_its_key_and_its_error_is_an_audited_read()
     run_audited(&app, &format!("inbox retry {record}"));
     await_effects(&app, 7).await;
 
+    // The timeline keeps the attempts, and the database none of their errors.
+    await_row_count(&app, "inbox_hold", 0).await;
+    let first = "SELECT event FROM public.effect WHERE aggregate = 'failing-0' ORDER BY number";
+    let shown = app.run(&["events", "show", &query_column(&app, first).await[0]]);
+    assert_eq!(shown.matches("billing: attempt failed: the worker's").count(), 3, "{shown}");
+    let errors = "SELECT excerpt FROM countersign.inbox_failed_attempt WHERE excerpt IS NOT NULL";
+    assert_eq!(query_column(&app, errors).await, [""; 0]);
+
     append(&app, "rejected", 1, 1).await;
     let record = await_held(&app).await;
     assert!(app.run(&["inbox", "list"]).contains("the worker's handler rejected the event"));
@@ -150,13 +160,30 @@ async fn events_without_a_handler_wait_for_a_worker_that_has_one() {
     assert_eq!(status["problems"][0]["severity"], "ticket");
     assert!(status["problems"][0]["text"].as_str().unwrap().contains(PLACED), "{status}");
 
+    // The contract's last worker stopped long ago.
+    let stopped = format!(
+        "INSERT INTO countersign.inbox_handler VALUES ('billing', '{PLACED}', '2026-01-31 03:00Z') RETURNING contract_id"
+    );
+    query_column(&app, &stopped).await;
+    let listed = app.run(&["subscriptions", "list"]);
+    assert!(
+        listed.contains(&format!("no worker for {PLACED} since 2026-01-31T03:00:00Z")),
+        "{listed}"
+    );
+    assert!(listed.lines().next().unwrap().ends_with("  no worker"), "{listed}");
+
+    // The problem changes its code once an event waits, and keeps its age.
+    let age = |status: Value| status["problems"][0]["seconds"].as_u64().unwrap();
+    let age_without_events = age(await_status_problems(&app, &["WORKER_MISSING"]).await);
+    assert!(age_without_events > 86_400, "{age_without_events}");
     append(&app, "order", 1, 1).await;
     await_reason(&app, &format!("no running worker has a handler for {PLACED}")).await;
-    await_status_problems(&app, &["CONSUMER_WAITS"]).await;
+    assert!(age(await_status_problems(&app, &["CONSUMER_WAITS"]).await) >= age_without_events);
 
     let _newer = Worker::start(&app, 1);
     await_effects(&app, 1).await;
     await_status_problems(&app, &[]).await;
+    assert!(!app.run(&["subscriptions", "list"]).contains("no worker"));
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -255,19 +282,34 @@ async fn another_teams_records_arrive_with_their_forwarded_headers() {
 #[tokio::test(flavor = "multi_thread")]
 async fn dev_delivers_to_workers_and_prints_each_event() {
     let app = TestApp::new().await;
-    subscribe(&app, "").await;
+    subscribe(&app, QUICK_RETRIES).await;
     let dev = app.spawn(&["dev", "--port", "0"], &[]);
     dev.logged("waiting for events").await;
-    let _worker = Worker::with(&app, PLACED, 1, |event| match event["aggregate"]["id"].as_str() {
-        Some("bad-0") => Handling::Fail,
-        _ => Handling::Commit,
-    });
+    let has_failed = AtomicBool::new(false);
+    let _worker =
+        Worker::with(&app, PLACED, 1, move |event| match event["aggregate"]["id"].as_str() {
+            Some("bad-0") if !has_failed.swap(true, Ordering::Relaxed) => Handling::Fail,
+            _ => Handling::Commit,
+        });
     append(&app, "order", 1, 1).await;
     await_effects(&app, 1).await;
     dev.logged("subscription billing: delivered shop.order.placed v1").await;
 
     append(&app, "bad", 1, 1).await;
     dev.logged(&format!("subscription billing: the handler failed: {ERROR}")).await;
+
+    // The retry succeeds, and the event's page keeps the error.
+    await_row_count(&app, "inbox_consumption", 2).await;
+    await_row_count(&app, "inbox_hold", 0).await;
+    let page = event_page(&app, &dev, "bad-0").await;
+    for text in ["applied it", "attempt failed: ", "<h2>Errors of billing</h2>", ERROR] {
+        assert!(page.contains(text), "{text}\n{page}");
+    }
+
+    // An erasure deletes it.
+    erase(&app, "--aggregate bad-0").await;
+    let kept = "SELECT reason FROM countersign.inbox_failed_attempt";
+    assert_eq!(query_column(&app, kept).await, [""; 0]);
 }
 
 #[tokio::test(flavor = "multi_thread")]

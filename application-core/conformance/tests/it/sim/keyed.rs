@@ -18,8 +18,8 @@ use application_core::inbox::consume::{Consume, Feed, Keyed, Observation, Observ
 use application_core::inbox::ports::Decisions;
 use application_core::inbox::ports::Outstanding;
 use application_core::inbox::ports::{
-    ApplyError, AttemptInfo, DueRecord, FailedAttempt, HoldOutcome, Inbox, Later, Received, Record,
-    Response, RetryStore,
+    ApplyError, AttemptInfo, DeadLetter, DueRecord, FailedAttempt, HoldOutcome, Inbox, Later,
+    Received, Record, Response, RetryStore,
 };
 use application_core::inbox::workers::WorkerDelivery;
 use application_core::store::StoreError;
@@ -376,7 +376,7 @@ impl Inbox for Simulation {
         self.inbox.forget(older_than, most).await
     }
 
-    async fn dead_lettered(&self, _record: &Record, _failure: &Trouble) -> Result<(), StoreError> {
+    async fn dead_lettered(&self, _: &Record, _: &DeadLetter) -> Result<(), StoreError> {
         Ok(())
     }
 

@@ -301,7 +301,9 @@ impl Keyed {
         } else {
             Duration::ZERO
         };
-        let is_sent = self.consume.dead_letter(topic, record, failure, failing_for).await;
+
+        let status = response.map(|response| response.status);
+        let is_sent = self.consume.dead_letter(topic, record, failure, status, failing_for).await;
         if is_sent {
             self.retry_store_call(record.partition, || self.retries.discard(record)).await?;
         }

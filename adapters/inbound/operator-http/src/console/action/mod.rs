@@ -136,6 +136,11 @@ impl Field {
         self.optional = true;
         self
     }
+
+    /// A message with this field's label in place of its CLI flag.
+    pub(crate) fn labelled_in(&self, message: &str) -> String {
+        message.replace(&format!("`{}`", self.option), &format!("\"{}\"", self.label))
+    }
 }
 
 /// A required text field. `option` is its CLI flag; see [`Field`] for the other arguments.

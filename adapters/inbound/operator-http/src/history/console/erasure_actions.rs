@@ -31,7 +31,7 @@ pub(crate) fn erasure_preview(principal: &Principal) -> Action {
             optional(
                 "aggregate",
                 "Aggregate id",
-                "Leave blank to erase a whole tenant.",
+                "Its id, or its type and id, such as order 42. Leave blank to erase a whole tenant.",
                 "--aggregate",
             ),
             optional(
@@ -128,7 +128,7 @@ fn obstacle(principal: &Principal, erasure: &Erasure, step: &str) -> Option<Stri
     Some(reason.to_owned())
 }
 
-fn undelivered_field() -> Field {
+pub(super) fn undelivered_field() -> Field {
     Field {
         input: Input::Flag,
         read: |input| (input == "true").into(),

@@ -1,6 +1,7 @@
 //! The console pages that list, preview and show *erasures*: permanent deletions of an aggregate's
 //! or a tenant's data.
 
+use super::erasure_actions::{offered_steps, undelivered_field};
 use crate::console::action::{erasure_preview, erasure_steps};
 use crate::console::context::{Context, Form, Params, segment, url};
 use crate::console::form::{Placement, buttons, prefilled_buttons, serve_form};
@@ -88,13 +89,13 @@ pub(crate) async fn show(
     let cursor = params.only(&["cursor"]).query();
     let offsets: ErasureOffsets = context.get(&format!("{path}/offsets?{cursor}")).await?;
 
-    let actions = super::erasure_actions::offered_steps(&context.who, &erasure);
+    let actions = offered_steps(&context.who, &erasure);
     let body = html! {
         (summary(&erasure))
         (prefilled_buttons(&format!("/console{path}"), &params.reasons(), &actions))
         @if !erasure.remaining.is_empty() {
             h2 { @if erasure.state == "DONE" { "Where the data may remain" } @else { "Subscriptions that have not finished" } }
-            ul.bullets { @for place in &erasure.remaining { li { (prose(place)) } } }
+            ul.bullets { @for place in &erasure.remaining { li { (prose(&undelivered_field().labelled_in(place))) } } }
         }
         @if !offsets.offsets.is_empty() {
             h2 { (quantity(&count(erasure.offsets), "records")) " that cannot be erased from Kafka" }

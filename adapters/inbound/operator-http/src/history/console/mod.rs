@@ -1,5 +1,6 @@
 //! The console's pages and actions for event history, recovery and erasure.
 
+pub(crate) mod erased_event;
 pub(crate) mod erasure_actions;
 pub(crate) mod erasures;
 mod reconciliation;

@@ -6,7 +6,10 @@ use crate::console::context::{Context, Params, segment};
 use crate::console::page::{ErrorPage, badge, command, count, page, quantity, timestamp};
 use crate::console::table;
 use crate::console::table::{Filter, label_filter_errors};
-use crate::console::table::{aggregate_link, event_link, link_button, pagination, table, time};
+use crate::console::table::{
+    aggregate_link, event_link, link_button, of_tenant, pagination, table, time,
+};
+use crate::console::words;
 use crate::operator::console::{event::replacement, scheduled};
 use axum::response::Response;
 use domain_core::delivery::State;
@@ -50,7 +53,7 @@ pub(crate) async fn list(context: Context, params: Params) -> Result<Response, E
     let body = html! {
         p.fine {
             @match aggregate {
-                Some(id) => { "Stored events of aggregate " strong { (id) } }
+                Some(id) => { "Stored events of aggregate " strong { (id) } (of_tenant(params.get("tenant"))) }
                 None => "Stored events in all states",
             }
             ", " (first) " first. " a href={ "?" (reversed.query()) } { "Show " (reversed_order) " first" }
@@ -116,7 +119,7 @@ fn rows(events: &[HistoryLine]) -> Html {
     };
 
     let body = html! { @for event in events { tr {
-        td.name { (aggregate_link(&format!("{} {}", event.aggregate_type, event.aggregate_id))) }
+        td.name { (aggregate_link(&format!("{} {}", event.aggregate_type, event.aggregate_id), Some(&event.tenant))) }
         td.number.wide { (event.sequence) }
         td.event { (event_link(&event.event_id)) }
         td.detail title={ "to " (event.destination) } { (event.contract) }
@@ -146,10 +149,9 @@ fn outcomes(event: &HistoryLine) -> Html {
     }
 }
 
-/// A subscription's name. A replay that reprocesses events applies them under a new *effect
-/// generation*, which is appended as `@N`.
+/// A subscription's name, in words.
 pub(crate) fn consumer(delivery: &SubscriptionDelivery) -> Html {
-    html! { (delivery.consumer) @if delivery.effect_generation > 0 { "@" (delivery.effect_generation) } }
+    html! { (words::consumer(&delivery.name())) }
 }
 
 /// An event's state at a subscription, linked to the record if it is held.
@@ -159,6 +161,7 @@ pub(crate) fn outcome(delivery: &SubscriptionDelivery) -> Html {
             Some(record) => a href={ "/console/inbox/" (segment(record)) } { (badge(&delivery.state)) },
             None if delivery.is_unsubscribed() => (badge("NOT_SUBSCRIBED")),
             None if delivery.is_unpublished() => (badge("NOT_PUBLISHED")),
+            None if delivery.awaits_publication() => (badge("NOT_PUBLISHED_YET")),
             None => (badge(&delivery.state)),
         }
     }

@@ -166,7 +166,8 @@ pub(crate) async fn record(
         (command(&shell::command("inbox show", &id)))
     };
 
-    let title = details.aggregate.as_deref().unwrap_or(&id);
+    let aggregate = details.aggregate_name();
+    let title = aggregate.as_deref().unwrap_or(&id);
     Ok(page(&context, title, &body))
 }
 

@@ -5,15 +5,19 @@
 //! `anew`.
 
 use crate::console::action::steps::Steps;
-use crate::console::action::{Action, Field, Input, PREVIEWED, TIME_HINT, field, missing, number};
-use crate::console::context::{Params, segment};
+use crate::console::action::{
+    Action, Field, Input, LinkedAction, PREVIEWED, TIME_HINT, field, missing, number,
+};
+use crate::console::context::{Params, segment, url};
 use crate::console::page::{count, quantity};
 use crate::console::suggestions::Known;
+use crate::console::words;
 use crate::inbox::api::replay::ReplayLine;
 use application_core::operator::Principal;
 use application_core::shell;
 use domain_core::delivery::Disposition;
 use domain_core::permission::Permission;
+use library_operator_api::dead_letters::DeadLetterLine;
 use serde_json::Value;
 
 /// Reprocessing needs the same permissions as skipping an event.
@@ -46,6 +50,26 @@ pub(crate) fn replay_preview(principal: &Principal, params: &Params) -> Action {
         command,
         ..Action::default()
     }
+}
+
+/// Previews the replay of the topic that has a consumer's dead `letter`, or of one `event` in it.
+/// The form has these filled in.
+pub(crate) fn dead_letter_replay(
+    principal: &Principal,
+    consumer: &str,
+    letter: &DeadLetterLine,
+    event: Option<&str>,
+) -> LinkedAction {
+    let mut filled = vec![("consumer", consumer)];
+    filled.extend(letter.topic.as_deref().map(|topic| ("topic", topic)));
+    filled.extend(event.map(|id| ("events", id)));
+
+    let action = Action {
+        name: if event.is_some() { "Replay dead letter" } else { "Replay dead letters" },
+        effect: "Previews a replay from the dead-letter topic. Fix the cause first.".to_owned(),
+        ..replay_preview(principal, &Params::default())
+    };
+    LinkedAction { form_url: url("/console/replays/count", &filled), action }
 }
 
 /// Each field has its name in the API request, its label, its hint and its CLI flag. The flag is
@@ -113,7 +137,7 @@ pub(crate) fn replay_steps(replay: &ReplayLine) -> Steps<'_> {
         start_effect: format!(
             "Delivers {} to {}.",
             quantity(&count(replay.to_deliver.or(replay.matched).unwrap_or(0)), "events"),
-            replay.consumer
+            words::consumer(&replay.consumer)
         ),
         start_word: "begin",
         uncounted: waiting_message(replay.waits_for.as_ref().filter(|_| uncounted)),

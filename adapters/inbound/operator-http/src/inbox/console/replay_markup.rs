@@ -4,6 +4,7 @@ use super::replays::url;
 use crate::console::action::steps::request_facts;
 use crate::console::page::{badge, count, prose, quantity};
 use crate::console::table::{person, table};
+use crate::console::words;
 use library_operator_api::replay::ReplayLine;
 use maud::{Html, html};
 
@@ -17,7 +18,7 @@ pub(super) fn list(replays: &[ReplayLine]) -> Html {
 fn row(replay: &ReplayLine) -> Html {
     html! {
         tr {
-            td.name { a href=(url(&replay.id)) { (replay.consumer) " replays " (replay.topic) } }
+            td.name { a href=(url(&replay.id)) { (words::consumer(&replay.consumer)) " replays " (replay.topic) } }
             td { (badge(&replay.state)) }
             td.line.wrap {
                 @if let Some(selection) = &replay.selection { p { (selection) } }
@@ -36,7 +37,7 @@ fn row(replay: &ReplayLine) -> Html {
 /// Everything that an operator needs to approve or start a replay.
 pub(super) fn summary(replay: &ReplayLine) -> Html {
     html! {
-        p.subject { (replay.consumer) " replays " (replay.topic) " " (badge(&replay.state)) }
+        p.subject { (words::consumer(&replay.consumer)) " replays " (replay.topic) " " (badge(&replay.state)) }
         (progress(replay))
         dl.facts {
             @if let Some(selection) = &replay.selection { dt { "Selected" } dd { (selection) } }

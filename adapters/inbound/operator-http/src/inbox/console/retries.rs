@@ -7,7 +7,8 @@ use crate::console::action::LinkedAction;
 use crate::console::action::options;
 use crate::console::context::{Params, segment};
 use crate::console::page::{command, timestamp};
-use crate::console::table::{aggregate_link, event_link, table, time};
+use crate::console::table::{aggregate_link, event_link, of_tenant, table, time};
+use crate::console::words;
 use application_core::operator::Principal;
 use application_core::operator::ports::HeldRecord;
 use library_operator_api::attempts::{FailedAttempt, OVERDUE, RecordDetails, RetryLine, RetryList};
@@ -44,7 +45,7 @@ pub(crate) fn event(id: &str, details: Option<&RecordDetails>) -> Html {
 
 /// A stored record's aggregate, which links to its history if this outbox has the event.
 pub(crate) fn aggregate(details: &RecordDetails) -> Html {
-    html! { @if let Some(name) = &details.aggregate { @if details.in_outbox { (aggregate_link(name)) } @else { (name) } } }
+    html! { @if let Some(name) = &details.aggregate { @if details.in_outbox { (aggregate_link(name, details.tenant.as_deref())) } @else { (name) (of_tenant(details.tenant.as_deref())) } } }
 }
 
 /// The cells that identify a stored record: its aggregate, which links to the record's page, its
@@ -56,8 +57,8 @@ pub(crate) fn identity(
 ) -> Html {
     let name = details.and_then(|details| details.aggregate.as_deref());
     html! {
-        td.name { a href={ "/console/inbox/" (segment(record)) } title=(name.unwrap_or(record)) { (name.unwrap_or(record)) } }
-        td { @if let Ok(parsed) = record.parse::<HeldRecord>() { (parsed.consumer) } }
+        td.name { a href={ "/console/inbox/" (segment(record)) } title=(name.unwrap_or(record)) { (name.unwrap_or(record)) } (of_tenant(details.and_then(|details| details.tenant.as_deref()))) }
+        td { @if let Ok(parsed) = record.parse::<HeldRecord>() { (words::consumer(&parsed.consumer.to_string())) } }
         td.event.short { @if let Some(id) = event_id { (event(id, details)) } }
     }
 }

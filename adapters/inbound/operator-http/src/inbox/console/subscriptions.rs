@@ -5,15 +5,17 @@
 //! that failed is *retrying* automatically, or *held* until an operator acts.
 
 use super::filters::{HELD, RETRYING};
+use super::replay_actions::dead_letter_replay;
 use crate::console::action::LinkedAction;
 use crate::console::context::url;
-use crate::console::page::{badge, command, count, duration};
+use crate::console::page::{badge, command, count, duration, quantity, timestamp};
 use crate::console::runbooks;
 use crate::console::table::{table, time};
 use crate::operator::console::described::prefilled;
 use application_core::operator::Principal;
 use application_core::operator::actions::ActionKind;
 use domain_core::severity::code;
+use library_operator_api::dead_letters::DeadLetterCount;
 use library_operator_api::status::DeploymentStatus;
 use library_operator_api::subscriptions::{ReceiveOnlyLine, SubscriptionLine};
 use maud::{Html, html};
@@ -37,6 +39,7 @@ pub(crate) fn section(principal: &Principal, subscriptions: &[SubscriptionLine])
 fn row(principal: &Principal, subscription: &SubscriptionLine) -> Html {
     // Any other state links to the runbook of its own name, if there is one.
     let runbook = match subscription.state.as_str() {
+        "ACTIVE" if !subscription.missing_workers.is_empty() => code::WORKER_MISSING,
         "STALLED" => code::CONSUMER_WAITS,
         "PAUSED" | "PAUSE_PENDING" => code::SUBSCRIPTION_PAUSED,
         state => state,
@@ -55,6 +58,8 @@ fn row(principal: &Principal, subscription: &SubscriptionLine) -> Html {
             td.number data-label="filtered" { @if let Some(filtered) = subscription.filtered { (count(filtered)) } }
             td.line.wrap {
                 @if let Some(reason) = &subscription.reason { p { (reason) } }
+                @for missing in &subscription.missing_workers { p { "No worker for " (missing.contract) " since " (timestamp(&missing.since)) } }
+                (dead_letters(principal, subscription))
                 @if let Some(loss) = &subscription.possible_loss { p { "Topic replaced: " (loss) } }
                 (actions(principal, subscription))
                 (runbooks::link(runbook))
@@ -65,7 +70,16 @@ fn row(principal: &Principal, subscription: &SubscriptionLine) -> Html {
 }
 
 fn state(subscription: &SubscriptionLine) -> Html {
-    badge(if subscription.failing { "FAILING" } else { &subscription.state })
+    badge(subscription.warning().unwrap_or(&subscription.state))
+}
+
+/// The number of a subscription's dead letters, the latest of them, and a link to their replay.
+fn dead_letters(principal: &Principal, subscription: &SubscriptionLine) -> Html {
+    html! { @if let Some(DeadLetterCount { count: records, latest }) = &subscription.dead_letters {
+        @let LinkedAction { form_url, action } = dead_letter_replay(principal, &subscription.name, latest, None);
+        p { strong { (quantity(&count(*records), "dead letters")) } ", the latest at " (timestamp(&latest.at)) " " (latest.cause_and_topic()) }
+        @if action.unavailable.is_none() { p.links { a href=(form_url) { (action.name) } } }
+    } }
 }
 
 fn records_url(subscription: &SubscriptionLine) -> String {

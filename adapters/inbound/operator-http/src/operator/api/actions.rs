@@ -26,7 +26,7 @@ use std::time::Duration;
 #[utoipa::path(post, path = "/internal/operations/messaging/outbox/{eventId}/dispositions", tag = "events",
     params(("eventId" = String, Path, description = "The event's id")), request_body = EventActionRequest,
     responses((status = OK, description = "The result, which is also returned for a repeated request", body = library_operator_api::wire::Outcome)),
-    security(("token" = ["outbox:read", "outbox:disposition"]), ("token" = ["outbox:read", "outbox:disposition", "outbox:disposition:destructive"])))]
+    security(("token" = ["outbox:disposition"]), ("token" = ["outbox:disposition", "outbox:disposition:destructive"])))]
 pub(crate) async fn dispose(
     State(api): State<Api>,
     Who(principal): Who,

@@ -1,8 +1,5 @@
 //! Selects the *findings* (detected problems, each with a code) that are returned with the status
 //! of the outbox.
-//!
-//! Invariant: a principal whose roles are limited sees only global findings and those of its own
-//! destinations.
 
 pub use library_operator_api::findings::About;
 pub use library_operator_api::findings::Finding;
@@ -10,7 +7,7 @@ pub use library_operator_api::findings::Finding;
 use application_core::debezium::cutover::Cutover;
 use application_core::health;
 use application_core::operator::Principal;
-use application_core::operator::mixes_destinations;
+use application_core::status::ports::ReportedFinding;
 use domain_core::severity::code;
 use std::sync::Arc;
 
@@ -19,12 +16,8 @@ pub type Findings = Arc<dyn Fn() -> Vec<(About, Finding)> + Send + Sync>;
 
 /// The findings that a principal may see.
 pub(crate) fn visible_to(principal: &Principal, findings: &Findings) -> Vec<Finding> {
-    let visible = findings().into_iter().filter(|(about, finding)| match about {
-        // Some global findings count the events or tables of all destinations.
-        About::Whole(_) => !principal.is_limited() || !mixes_destinations(&finding.code),
-        About::Destination(destination) => principal.destinations.covers(destination),
-        // A subscription's topic mixes destinations and tenants.
-        About::Subscription(_) => !principal.is_limited(),
+    let visible = findings().into_iter().filter(|(about, finding)| {
+        ReportedFinding::new(&finding.code, about, String::new(), 0).is_visible_to(principal)
     });
     visible.map(|(_, finding)| finding).collect()
 }

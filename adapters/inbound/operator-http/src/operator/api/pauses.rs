@@ -3,13 +3,17 @@
 
 use crate::api::Api;
 use crate::api::problem::ApiError;
-use application_core::history::ports::search::EventQuery;
+use application_core::history::ports::search::{EventQuery, FoundEvent, PausedAggregate};
 use application_core::operator::ports::{PageRequest, PauseTarget};
 use application_core::operator::{Denial, Principal};
 use domain_core::hashing::PartitionKey;
+use library_operator_api::tenant;
 use library_operator_api::view::PauseLine;
 use library_operator_api::wire::PauseRequest;
 use std::collections::BTreeMap;
+
+/// The number of matching aggregates that an error names.
+const NAMED_CANDIDATES: usize = 3;
 
 pub(super) const NOT_PAUSED: &str = "Nothing was changed, because this target has no pause of its own. \
      The whole outbox, each destination and each aggregate are paused separately.";
@@ -22,48 +26,100 @@ pub(super) async fn target(
 ) -> Result<PauseTarget, ApiError> {
     // This accepts the whole outbox, a destination's name, and an ordering key.
     if let Some(target) = PauseTarget::from_parts(&request.kind, &request.name) {
-        return Ok(target);
+        return match request.tenant {
+            None => Ok(target),
+            Some(_) => Err(ApiError::invalid(
+                "/tenant: applies only to an aggregate that is named by its id. A whole tenant cannot be paused"
+                    .to_owned(),
+            )),
+        };
     }
+
     let problem = match request.kind.as_str() {
-        "EVERYTHING" => "must be empty for the whole outbox",
-        "DESTINATION" => "must be the name of a destination, such as shop-events",
+        "EVERYTHING" => "must be empty for the whole outbox".to_owned(),
+        "DESTINATION" => "must be the name of a destination, such as shop-events".to_owned(),
         // The remaining kind is `SCOPE`, the API's name for an aggregate.
-        _ => match &ordering_keys(api, principal, &request.name).await?[..] {
-            [] => "must be the id or the ordering key of an aggregate that has stored events",
-            [key] => return Ok(PauseTarget::Aggregate(key.clone())),
-            _ => {
-                "matches several aggregates; put the aggregate's type and a space before the id, \
-                 or use the ordering key that one of its events shows"
-            }
+        _ => match &candidates(api, principal, &request.name, request.tenant.as_deref()).await?[..]
+        {
+            [] => "must be the id or the ordering key of an aggregate that has stored events"
+                .to_owned(),
+            [event] => return Ok(PauseTarget::Aggregate(key_of(api, principal, event).await?)),
+            several => ambiguity(several),
         },
     };
     Err(ApiError::invalid(format!("/name: {problem}")))
 }
 
-/// The keys of the aggregates that `text` names: by id, or else by type and id.
-async fn ordering_keys(
+/// Names the first few aggregates that match, and says how to choose one.
+fn ambiguity(events: &[FoundEvent]) -> String {
+    let name = |event: &FoundEvent| {
+        let aggregate = format!("{} {}", event.aggregate_type, event.aggregate_id);
+        format!("{} in {}", tenant::qualify(&aggregate, Some(&event.tenant)), event.destination)
+    };
+    let names = Vec::from_iter(events.iter().take(NAMED_CANDIDATES).map(name));
+    format!(
+        "matches {} aggregates, such as {}. To choose one, give its tenant (`system` for none), put its type and a \
+         space before the id, or use the ordering key that one of its events shows",
+        events.len(),
+        names.join(" and ")
+    )
+}
+
+/// The keys of the aggregates that `text` names, in any tenant.
+pub(super) async fn ordering_keys(
     api: &Api,
     principal: &Principal,
     text: &str,
 ) -> Result<Vec<PartitionKey>, Denial> {
-    let by_id = keys_of(api, principal, None, text).await?;
-    match text.split_once(' ') {
-        Some((aggregate_type, id)) if by_id.is_empty() => {
-            keys_of(api, principal, Some(aggregate_type), id).await
-        }
-        _ => Ok(by_id),
+    let mut keys = Vec::new();
+    for event in candidates(api, principal, text, None).await? {
+        keys.push(key_of(api, principal, &event).await?);
     }
+    Ok(keys)
 }
 
-/// The ordering keys of the stored aggregates with this id, which can exist in several tenants,
-/// destinations and types.
-async fn keys_of(
+/// Search results lack the ordering key, so this loads the event's details.
+async fn key_of(
     api: &Api,
     principal: &Principal,
-    aggregate_type: Option<&str>,
+    event: &FoundEvent,
+) -> Result<PartitionKey, Denial> {
+    let details = api.seen(principal, &event.event_id).await?;
+    PartitionKey::from_stored(&details.key).map_err(|_| Denial::Unknown)
+}
+
+/// One event of each aggregate that `text` names: by id, or else by type, id and any tenant.
+async fn candidates(
+    api: &Api,
+    principal: &Principal,
+    text: &str,
+    tenant: Option<&str>,
+) -> Result<Vec<FoundEvent>, Denial> {
+    let in_tenant = |event: &FoundEvent| tenant.is_none_or(|name| name == event.tenant);
+    let mut found = aggregates_with_id(api, principal, text).await?;
+    found.retain(in_tenant);
+
+    if found.is_empty()
+        && let Some((aggregate_type, rest)) = text.split_once(' ')
+    {
+        let (id, written_tenant) = tenant::split(rest).unzip();
+        found = aggregates_with_id(api, principal, id.unwrap_or(rest)).await?;
+        found.retain(|event| {
+            in_tenant(event)
+                && event.aggregate_type == aggregate_type
+                && written_tenant.is_none_or(|name| name == event.tenant)
+        });
+    }
+    Ok(found)
+}
+
+/// One event of each stored aggregate with this id, which can exist in several tenants,
+/// destinations and types.
+async fn aggregates_with_id(
+    api: &Api,
+    principal: &Principal,
     id: &str,
-) -> Result<Vec<PartitionKey>, Denial> {
-    // One event of each aggregate with this id.
+) -> Result<Vec<FoundEvent>, Denial> {
     let mut samples = BTreeMap::new();
     let query = EventQuery { aggregate: Some(id.to_owned()), ..EventQuery::default() };
     let mut page = PageRequest { cursor: None, newest_first: true, limit: 1_000 };
@@ -74,27 +130,19 @@ async fn keys_of(
             found => found?,
         };
         for event in found.events {
-            if aggregate_type.is_none_or(|wanted| wanted == event.aggregate_type) {
-                let aggregate = (event.tenant, event.destination, event.aggregate_type);
-                samples.entry(aggregate).or_insert(event.event_id);
-            }
+            let aggregate =
+                (event.tenant.clone(), event.destination.clone(), event.aggregate_type.clone());
+            samples.entry(aggregate).or_insert(event);
         }
+
         page.cursor = found.next;
         if page.cursor.is_none() {
-            break;
+            return Ok(samples.into_values().collect());
         }
     }
-
-    // Search results lack the ordering key, so `seen` loads the details of each sample.
-    let mut keys = Vec::new();
-    for event in samples.values() {
-        let details = api.seen(principal, event).await?;
-        keys.extend(PartitionKey::from_stored(&details.key));
-    }
-    Ok(keys)
 }
 
-/// Adds the aggregates' types and ids to their pauses.
+/// Adds the aggregates' types, ids and tenants to their pauses.
 pub(super) async fn name_aggregates(
     api: &Api,
     principal: &Principal,
@@ -104,7 +152,22 @@ pub(super) async fn name_aggregates(
     let keys = Vec::from_iter(aggregates.map(|pause| pause.name.as_str()));
     let mut names = api.history.paused_aggregates(principal, &keys).await?;
     for pause in pauses {
-        pause.aggregate = names.remove(&pause.name);
+        if let Some(PausedAggregate { name, tenant, .. }) = names.remove(&pause.name) {
+            pause.aggregate = Some(name);
+            pause.tenant = tenant::named(tenant.as_str()).map(str::to_owned);
+        }
     }
     Ok(())
+}
+
+/// The pauses of these ordering keys, with the aggregates that are known.
+pub(super) async fn of_keys(
+    api: &Api,
+    principal: &Principal,
+    keys: impl IntoIterator<Item = impl AsRef<str>>,
+) -> Result<Vec<PauseLine>, Denial> {
+    let mut pauses =
+        Vec::from_iter(keys.into_iter().map(|key| PauseLine::new("SCOPE", key.as_ref())));
+    name_aggregates(api, principal, &mut pauses).await?;
+    Ok(pauses)
 }

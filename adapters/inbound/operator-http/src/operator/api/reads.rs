@@ -35,7 +35,7 @@ pub(crate) async fn events(
 /// List blocked and paused aggregates
 ///
 /// Each aggregate is represented by its first undelivered event. If that event is `READY`, an operator has paused the
-/// aggregate.
+/// aggregate. The first page also lists, in `paused`, the paused aggregates that have no waiting event.
 #[utoipa::path(get, path = "/internal/operations/messaging/scopes", tag = "events", params(AggregateQuery),
     operation_id = "scopes",
     responses((status = OK, description = "A page of events", body = Events)), security(("token" = ["outbox:read"])))]
@@ -47,7 +47,13 @@ pub(crate) async fn blocked_aggregates(
     let after = query.cursor.and_then(|cursor| cursor.parse().ok());
     let limit = query.limit.unwrap_or(DEFAULT_LIMIT);
     let aggregates = api.blocked_aggregates(&principal, after.unwrap_or(0), limit);
-    Ok(Json(aggregates.await?.into()))
+    let mut page = Events::from(aggregates.await?);
+
+    if after.is_none() {
+        let keys = api.history.idle_pauses(&principal).await?;
+        page.paused = super::pauses::of_keys(&api, &principal, keys).await?;
+    }
+    Ok(Json(page))
 }
 
 /// Get an event's state and timeline
@@ -104,8 +110,7 @@ pub(crate) async fn outbox_status(
     Who(principal): Who,
     findings: Option<Extension<Findings>>,
 ) -> Result<Json<OutboxStatus>, ApiError> {
-    let mut status =
-        OutboxStatus::from(api.outbox_status(&principal, OutboxStatus::COUNTED).await?);
+    let mut status = OutboxStatus::from(api.status.outbox(&principal).await?);
     super::pauses::name_aggregates(&api, &principal, &mut status.pauses).await?;
 
     // Some principals may not see held records, and a failure to read them must not hide the rest.

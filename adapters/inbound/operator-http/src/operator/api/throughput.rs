@@ -9,6 +9,8 @@ use axum::Json;
 use axum::extract::State;
 
 /// Get events delivered and their latency, per minute, for the last hour
+///
+/// It covers the whole outbox, so it needs roles without limits.
 #[utoipa::path(get, path = "/internal/operations/messaging/throughput", tag = "outbox",
     responses((status = OK, description = "Sixty one-minute intervals", body = Throughput)),
     security(("token" = ["outbox:read"])))]

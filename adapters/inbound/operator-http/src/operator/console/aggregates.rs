@@ -8,27 +8,30 @@ use crate::console::table::{aggregate_link, event_link, pagination, table, time}
 use axum::response::Response;
 use domain_core::delivery::State;
 use domain_core::severity::code;
-use library_operator_api::view::{EventLine, Events};
+use library_operator_api::view::{EventLine, Events, PauseLine};
 use maud::{Html, html};
 
 /// The API stops counting the events behind an aggregate's first at this number.
 const COUNT_LIMIT: u64 = 1_000;
 
 pub(crate) async fn list(context: Context, params: Params) -> Result<Response, ErrorPage> {
-    let Events { events, next_cursor } =
+    let Events { events, paused, next_cursor } =
         context.get(&format!("/scopes?{}", params.query())).await?;
     let head = html! {
         th { "Aggregate" } th { "State" } th { "Blocked by" } th { "Cause" } th.number { "Undelivered" }
-        th { "Since (UTC)" } th { "Next step" }
+        th.wide { "Since (UTC)" } th { "Next step" }
     };
 
     let body = html! {
-        @if events.is_empty() {
+        @if events.is_empty() && paused.is_empty() {
             p.empty { @if next_cursor.is_some() { "No aggregates on this page. Continue to the next one." } @else { "No aggregates are blocked or paused." } }
         } @else {
-            (table("Aggregates", &head, &html! { @for first in &events { (row(first)) } }))
+            (table("Aggregates", &head, &html! {
+                @for pause in &paused { (idle_row(pause)) }
+                @for first in &events { (row(first)) }
+            }))
         }
-        (pagination(&params, events.len(), "aggregates", next_cursor.as_deref()))
+        (pagination(&params, paused.len() + events.len(), "aggregates", next_cursor.as_deref()))
         (command("countersign aggregates list"))
     };
     Ok(page(&context, "Aggregates", &body))
@@ -41,7 +44,7 @@ fn row(first: &EventLine) -> Html {
 
     html! {
         tr {
-            td.name { (aggregate_link(&first.aggregate)) }
+            td.name { (aggregate_link(&first.aggregate, Some(&first.tenant))) }
             td { (badge(if paused { "PAUSED" } else { &first.state })) }
             td.event { @if !paused { (event_link(&first.event_id)) } }
             td.line title=[&first.failure] {
@@ -50,11 +53,33 @@ fn row(first: &EventLine) -> Html {
             td.number data-label="undelivered" { span.blocks { (at_least(first.blocks + 1, COUNT_LIMIT)) } }
             td.wide { (time(&first.since)) }
             td {
-                @if paused { a href=(aggregate_pause_url("lift", &first.record_key)) { "Unpause" } " " (runbooks::link(code::FENCED)) }
+                @if paused { (unpause_links(&first.record_key)) }
                 @else { (runbooks::link_for_event(&first.state, first.failure.as_deref())) }
             }
         }
     }
+}
+
+/// A paused aggregate that has no waiting event.
+fn idle_row(pause: &PauseLine) -> Html {
+    html! {
+        tr {
+            td.name { @match &pause.aggregate {
+                Some(aggregate) => (aggregate_link(aggregate, pause.tenant.as_deref())),
+                None => span.id title=(pause.name) { (pause.name) },
+            } }
+            td { (badge("PAUSED")) }
+            td.event {}
+            td.line { "Paused by an operator." }
+            td.number {}
+            td.wide {}
+            td { (unpause_links(&pause.name)) }
+        }
+    }
+}
+
+fn unpause_links(record_key: &str) -> Html {
+    html! { a href=(aggregate_pause_url("lift", record_key)) { "Unpause" } " " (runbooks::link(code::FENCED)) }
 }
 
 /// The URL of the form that pauses (`fence`) or unpauses (`lift`) an aggregate.

@@ -10,6 +10,7 @@ use crate::operator::api::audit::AuditLine;
 use axum::response::Response;
 use library_operator_api::approvals::Approval;
 use library_operator_api::audit::AuditPage;
+use library_operator_api::view::PauseLine;
 use maud::{Html, html};
 
 const FILTER_NAMES: [&str; 6] = ["action", "reference", "subject", "operator", "since", "until"];
@@ -39,8 +40,8 @@ pub(crate) async fn list(context: Context, params: Params) -> Result<Response, E
         @match &rows {
             Err(refused) => (refused.markup()),
             Ok(page) => {
-                @if page.rows.is_empty() { p.empty { "No audit rows match." } }
-                @else { (table("Audit", &head, &html! { @for line in &page.rows { (row(line, page.approval(line.number))) } })) }
+                @if page.rows.is_empty() { p.empty { @if page.next_cursor.is_some() { "No matches on this page. Continue to the next one." } @else { "No audit rows match." } } }
+                @else { (table("Audit", &head, &html! { @for line in &page.rows { (row(page, line)) } })) }
                 (pagination(&params, page.rows.len(), "rows", page.next_cursor.as_deref()))
             }
         }
@@ -49,17 +50,20 @@ pub(crate) async fn list(context: Context, params: Params) -> Result<Response, E
     Ok(page(&context, "Audit", &body))
 }
 
-fn row(row: &AuditLine, approved: Option<&Approval>) -> Html {
+fn row(page: &AuditPage, row: &AuditLine) -> Html {
     let filtered_by = |name, text| url("/console/audit", &[(name, text)]);
+    let aggregate = page.pause(row).and_then(PauseLine::aggregate_in_words);
+    let subject = aggregate.as_ref().unwrap_or(&row.subject);
+
     html! {
         tr {
             td.number.wide { (row.number) }
             td.name { a href=(filtered_by("action", &row.act)) title=(row.act) { (row.title()) } }
-            td.event { @if !row.subject.is_empty() { a.id href=(filtered_by("subject", &row.subject)) title=(row.subject) { (row.subject) } } }
+            td.event { @if !row.subject.is_empty() { a.id href=(filtered_by("subject", &row.subject)) title=(subject) { (subject) } } }
             td title=(row.operator) { (row.operator) }
             td { @if let Some(reference) = &row.reference { a href=(filtered_by("reference", reference)) { (reference) } } }
             td.line.wrap { @if let Some(reason) = &row.reason { (reason) } @if let Some(denial) = row.denial() { (denial.why) } }
-            td.approved { @if let Some(approved) = approved { (approval(approved)) } }
+            td.approved { @if let Some(approved) = page.approval(row.number) { (approval(approved)) } }
             td.detail { (time(&row.acted_at)) }
         }
     }

@@ -3,6 +3,7 @@
 
 use crate::console::context::{Context, segment};
 use crate::console::page::{ErrorPage, count, quantity};
+use crate::console::words;
 use crate::inbox::api::replay::Replays;
 use library_operator_api::bulk::BulkList;
 use library_operator_api::erasure::ErasureList;
@@ -42,7 +43,7 @@ pub(super) async fn section(context: &Context) -> Result<Html, ErrorPage> {
     let replays: Option<Replays> = list_if_visible(context, "/replays").await?;
     for replay in replays.map(|list| list.replays).unwrap_or_default() {
         if replay.state == "PREVIEWED" && replay.reprocesses() {
-            let title = format!("Reprocess {} in {}", replay.topic, replay.consumer);
+            let title = format!("Replay {} to {}", replay.topic, words::consumer(&replay.consumer));
             items.push(item("replays", &replay.id, &title, replay.approver.as_deref()));
         }
     }

@@ -4,8 +4,10 @@ use crate::console::action::LinkedAction;
 use crate::console::banner;
 use crate::console::page::timestamp;
 use crate::console::table::table;
+use crate::console::words;
 use crate::history::console::search::{consumer, outcome};
 use crate::inbox::console::record_actions::{RecordState, record_buttons};
+use crate::inbox::console::replay_actions::dead_letter_replay;
 use crate::inbox::console::retries::next_attempt;
 use application_core::operator::Principal;
 use domain_core::consumption::Consumption;
@@ -56,7 +58,7 @@ pub(crate) fn summary(event: &EventDetails) -> Html {
         " " (broker) " has this event."
         @for Predicate { state, singular, plural } in PREDICATES {
             @let in_state = event.subscriptions.iter().filter(|delivery| delivery.state == state.as_str() && !delivery.is_unsubscribed());
-            @let names = Vec::from_iter(in_state.map(SubscriptionDelivery::name));
+            @let names = Vec::from_iter(in_state.map(|delivery| words::consumer(&delivery.name())));
             @if !names.is_empty() {
                 " " span.consumption data-outcome=(state.as_str()) {
                     strong { (names.join(", ")) } " " @if names.len() == 1 { (singular) } @else { (plural) } "."
@@ -83,10 +85,12 @@ fn row(delivery: &SubscriptionDelivery) -> Html {
                 "BLOCKED" => "Waiting behind an earlier record of its aggregate. ",
                 _ if delivery.is_unsubscribed() => "The subscription does not accept this contract, so it ignores the event. ",
                 _ if delivery.is_unpublished() => "An operator skipped or replaced the event, so it is not going to arrive. ",
+                _ if delivery.awaits_publication() => "The broker has not acknowledged the event so far. ",
                 "NOT_RECORDED" => "Not consumed yet, filtered out, or no longer remembered by the inbox. ",
                 _ => {}
             }
-            @if let Some(reason) = delivery.reason.as_ref().filter(|_| delivery.state != Consumption::NotRecorded.as_str()) { p { (reason) } }
+            @if let Some(letter) = delivery.current_dead_letter() { p { "Dead-lettered " (letter.cause_and_topic()) } }
+            @else if let Some(reason) = delivery.reason.as_ref().filter(|_| delivery.state != Consumption::NotRecorded.as_str()) { p { (reason) } }
             @if let Some(at) = &delivery.retry_at {
                 // Only the timeline counts the attempts.
                 // `attempts` omits those during an outage, so it can be lower.
@@ -96,9 +100,17 @@ fn row(delivery: &SubscriptionDelivery) -> Html {
     } }
 }
 
-/// The actions on the event's record at a subscription that holds or retries it, each with the URL
-/// of its form.
-pub(crate) fn actions(principal: &Principal, delivery: &SubscriptionDelivery) -> Vec<LinkedAction> {
+/// The actions on the event at a subscription that holds, retries or has dead-lettered it, each
+/// with the URL of its form.
+pub(crate) fn actions(
+    principal: &Principal,
+    event_id: &str,
+    delivery: &SubscriptionDelivery,
+) -> Vec<LinkedAction> {
+    if let Some(letter) = delivery.current_dead_letter() {
+        return vec![dead_letter_replay(principal, &delivery.consumer, letter, Some(event_id))];
+    }
+
     let (record, state) = match (&delivery.record, Consumption::from_name(&delivery.state)) {
         (Some(record), Some(Consumption::Held)) => (record, RecordState::Held),
         (Some(record), Some(Consumption::Retrying)) => (record, RecordState::Retrying),

@@ -1,17 +1,20 @@
 //! The part of an event's page that only `countersign dev` shows: the payload, and the receivers'
-//! failed responses.
+//! responses or errors, also after a later attempt has succeeded.
 //!
 //! Invariant: both are shown as text, and reading them writes no audit entry.
 
 use crate::api::problem::ApiError;
 use crate::console::page::ErrorPage;
+use crate::console::words;
 use crate::console::words::indented;
 use crate::console::{banner, reads};
+use application_core::inbox::ports::Consumer;
 use application_core::operator::ports::development::DevelopmentView;
 use application_core::store::StoreError;
 use domain_core::envelope::Envelope;
 use domain_core::identity::EventId;
 use library_operator_api::attempts::FailedAttempts;
+use library_operator_api::history::SubscriptionDelivery;
 use library_operator_api::view::EventDetails;
 use maud::{Html, html};
 
@@ -47,18 +50,32 @@ async fn payload(view: &dyn DevelopmentView, id: &str) -> Result<Html, StoreErro
 async fn responses(view: &dyn DevelopmentView, event: &EventDetails) -> Result<Html, StoreError> {
     let mut failing = Vec::new();
     for delivery in &event.subscriptions {
-        let Some(record) = delivery.record.as_ref().and_then(|record| record.parse().ok()) else {
-            continue;
-        };
-
-        let failed = FailedAttempts::from_stored(&view.failed_attempts(&record).await?);
-        if failed.attempts.iter().any(|attempt| attempt.status.is_some()) {
-            failing.push((delivery.name(), failed));
+        let failed = failed_attempts(view, &event.event_id, delivery).await?;
+        if failed.attempts.iter().any(|attempt| attempt.excerpt.is_some()) {
+            failing.push((words::consumer(&delivery.name()), failed));
         }
     }
 
     Ok(html! { @for (name, failed) in &failing {
-        h2 { "Responses of " (name) }
+        h2 { (reads::heading(failed)) " of " (name) }
         (reads::attempts(failed))
     } })
+}
+
+/// An event's past attempts at a subscription, followed by those of its stored record.
+async fn failed_attempts(
+    view: &dyn DevelopmentView,
+    event_id: &str,
+    delivery: &SubscriptionDelivery,
+) -> Result<FailedAttempts, StoreError> {
+    let mut attempts = Vec::new();
+    if let (Ok(event), Ok(id)) = (EventId::parse(event_id), delivery.consumer.parse()) {
+        let consumer = Consumer { id, effect_generation: delivery.effect_generation };
+        attempts.extend(view.past_attempts(&event, &consumer).await?);
+    }
+
+    if let Some(record) = delivery.record.as_ref().and_then(|record| record.parse().ok()) {
+        attempts.extend(view.failed_attempts(&record).await?);
+    }
+    Ok(FailedAttempts::from_stored(&attempts))
 }

@@ -12,6 +12,8 @@ use crate::console::form::{Placement, linked_buttons, serve_form};
 use crate::console::page::{ErrorPage, at_least, badge, command, page, prose, quantity, timestamp};
 use crate::console::runbooks;
 use crate::console::table::{aggregate_link, event_link};
+use crate::console::words;
+use crate::history::console::erased_event;
 use application_core::operator::Principal;
 use application_core::shell;
 use axum::extract::Path;
@@ -21,6 +23,7 @@ use domain_core::permission::Permission;
 use library_operator_api::event_actions::EventActions;
 use library_operator_api::history::{Replacement, TimelineEntry};
 use library_operator_api::scheduled::ScheduledLine;
+use library_operator_api::tenant;
 use library_operator_api::view::EventDetails;
 use maud::{Html, html};
 
@@ -49,13 +52,7 @@ pub(crate) async fn action_form(
 /// The event's page.
 pub(crate) async fn show(context: Context, Path(id): Path<String>) -> Result<Response, ErrorPage> {
     let event: EventDetails = match context.get(&format!("/outbox/{}", segment(&id))).await {
-        // An event that is not in the outbox may still be scheduled.
-        Err(error) if error.0.status == 404 => {
-            let path = format!("/scheduled/{}", segment(&id));
-            let scheduled = context.find::<ScheduledLine>(&path).await?;
-            let redirect = |_| Redirect::to(&format!("/console{path}")).into_response();
-            return scheduled.map(redirect).ok_or(error);
-        }
+        Err(error) if error.0.status == 404 => return elsewhere(&context, &id).await?.ok_or(error),
         found => found?,
     };
     let mut actions = actions_checking_legal_hold(&context, &event, &Params::default()).await?;
@@ -90,8 +87,20 @@ pub(crate) async fn show(context: Context, Path(id): Path<String>) -> Result<Res
         (command(&shell::command("events show", &id)))
     };
 
-    let title = format!("{} · {}", event.contract, event.aggregate);
+    let title =
+        format!("{} · {}", event.contract, tenant::qualify(&event.aggregate, Some(&event.tenant)));
     Ok(page(&context, &title, &body))
+}
+
+/// The page of an event that is not in the outbox, because it is still scheduled or was erased.
+async fn elsewhere(context: &Context, id: &str) -> Result<Option<Response>, ErrorPage> {
+    let path = format!("/scheduled/{}", segment(id));
+    if context.find::<ScheduledLine>(&path).await?.is_some() {
+        return Ok(Some(Redirect::to(&format!("/console{path}")).into_response()));
+    }
+
+    let erasure = erased_event::erasure_of(context, id).await?;
+    Ok(erasure.map(|erasure| erased_event::show(context, id, &erasure)))
 }
 
 /// What holds the event back, and the events that it replaces or that replace it.
@@ -130,7 +139,10 @@ fn action_sections(principal: &Principal, event: &EventDetails, on_event: Vec<Ac
     let id = &event.event_id;
     let subscriptions = event.subscriptions.iter();
     let mut groups = Vec::from_iter(subscriptions.map(|subscription| {
-        (format!("Actions at {}", subscription.name()), consumers::actions(principal, subscription))
+        (
+            format!("Actions at {}", words::consumer(&subscription.name())),
+            consumers::actions(principal, id, subscription),
+        )
     }));
     let on_event = on_event.into_iter().map(|action| LinkedAction {
         form_url: format!("/console/events/{id}/{}", action.word),
@@ -206,9 +218,8 @@ async fn actions_checking_legal_hold(
 }
 
 fn facts(principal: &Principal, event: &EventDetails) -> Html {
-    // `SCOPE` is the API's name for an aggregate, and `system` stands for no tenant.
+    // `SCOPE` is the API's name for an aggregate.
     let is_paused = event.paused_by.as_ref().is_some_and(|pause| pause.kind == "SCOPE");
-    let has_tenant = event.tenant != "system";
     let can_pause = !is_paused && missing_or_limited(principal, &[Permission::Control]).is_none();
 
     html! {
@@ -219,15 +230,14 @@ fn facts(principal: &Principal, event: &EventDetails) -> Html {
             dt { "Destination" } dd { (event.destination)
                 @if let Some(partition) = event.partition { ", partition " (partition) }
                 @if let Some(offset) = event.offset { ", offset " (offset) } }
-            dt { "Aggregate" } dd { (aggregate_link(&event.aggregate))
+            dt { "Aggregate" } dd { (aggregate_link(&event.aggregate, Some(&event.tenant)))
                 @if can_pause { " · " a href=(aggregate_pause_url("fence", &event.record_key)) { "Pause aggregate" } } }
             @if let Some(id) = &event.correlation_id { dt { "Correlation id" } dd { code { (id) } } }
-            @if has_tenant { dt { "Tenant" } dd { (event.tenant) } }
             @if event.legal_hold == Some(true) { dt { "Legal hold" } dd { "Retention does not delete this event." } }
         }
         details.filter { summary { "Internals" } dl.facts {
             dt { "Ordering key" } dd { code { (event.record_key) } }
-            @if !has_tenant { dt { "Tenant" } dd { (event.tenant) } }
+            dt { "Tenant" } dd { (event.tenant) }
             dt { "Delivery" } dd { "generation " (event.delivery_generation) ", version " (event.row_version) }
         } }
     }
@@ -241,7 +251,7 @@ fn timeline_entry(group: &[&TimelineEntry], latest: bool) -> Html {
         li id=[latest.then_some("latest")] {
             (timestamp(&entry.at))
             p { @match (entry.stage.as_str(), &entry.by) {
-                ("subscription", Some(consumer)) => { strong { (consumer) } ": " (entry.what) }
+                ("subscription", Some(consumer)) => { strong { (words::consumer(consumer)) } ": " (entry.what) }
                 (_, Some(by)) => { span title=(entry.what) { (entry.title()) } " by " strong { (by) } }
                 (_, None) => (entry.what),
             } }

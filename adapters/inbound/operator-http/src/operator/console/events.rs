@@ -24,8 +24,8 @@ use std::collections::BTreeSet;
 
 /// The API stops counting parked events at this number.
 const PARKED_COUNT_LIMIT: u64 = 1_000;
-/// The outbox's status counts only exhausted and held events. The other states are counted by
-/// listing up to this many events.
+/// The outbox's status counts only exhausted and held events, and has no filter. All else is
+/// counted by listing up to this many events.
 const LISTED_TO_COUNT: usize = 100;
 
 const FIELDS: &[Filter] = &[
@@ -53,10 +53,15 @@ pub(crate) async fn list(context: Context, params: Params) -> Result<Response, E
         .get::<Events>(&format!("/outbox?{}", params.query()))
         .await
         .map_err(|error| label_filter_errors(error, FIELDS));
-    let counts = state_counts(&context).await?;
+    // The tabs choose the state, and keep the rest of a valid filter.
+    let filter = match events {
+        Ok(_) => params.only(&FILTER).with("state", None),
+        Err(_) => Params::default(),
+    };
+    let counts = state_counts(&context, &filter).await?;
 
     let body = html! {
-        (tabs(&counts, params.get("state")))
+        (tabs(&counts, &filter, params.get("state")))
         (table::filter("/console/events", &params, FIELDS))
         @match &events {
             Err(refused) => (refused.markup()),
@@ -97,17 +102,22 @@ struct Tab {
     needs_operator: bool,
 }
 
-/// Counts the events in each state that this page can list.
-async fn state_counts(context: &Context) -> Result<Vec<StateCount>, ErrorPage> {
+/// Counts the events that match the filter in each state that this page can list.
+async fn state_counts(context: &Context, filter: &Params) -> Result<Vec<StateCount>, ErrorPage> {
     // `/standing` is the API's route for the status of the outbox.
-    let status: OutboxStatus = context.get("/standing").await?;
+    let status: Option<OutboxStatus> =
+        if filter.query().is_empty() { Some(context.get("/standing").await?) } else { None };
+
     let mut counts = Vec::new();
     for state in LISTED {
-        let (events, more) = match state {
-            State::Exhausted => (status.exhausted, status.exhausted >= OutboxStatus::COUNTED),
-            State::Hold => (status.held, status.held >= OutboxStatus::COUNTED),
+        let (events, more) = match (state, &status) {
+            (State::Exhausted, Some(all)) => {
+                (all.exhausted, all.exhausted >= OutboxStatus::COUNTED)
+            }
+            (State::Hold, Some(all)) => (all.held, all.held >= OutboxStatus::COUNTED),
             _ => {
-                let path = format!("/outbox?state={state}&limit={LISTED_TO_COUNT}");
+                let query = filter.with("state", Some(state.as_str())).query();
+                let path = format!("/outbox?{query}&limit={LISTED_TO_COUNT}");
                 let page: Events = context.get(&path).await?;
                 (page.events.len() as u64, page.next_cursor.is_some())
             }
@@ -117,8 +127,8 @@ async fn state_counts(context: &Context) -> Result<Vec<StateCount>, ErrorPage> {
     Ok(counts)
 }
 
-/// A link for each state, with its count. The counts ignore the filter, and so do the links.
-fn tabs(counts: &[StateCount], current: Option<&str>) -> Html {
+/// A link for each state, with its count.
+fn tabs(counts: &[StateCount], filter: &Params, current: Option<&str>) -> Html {
     let unresolved = || counts.iter().filter(|count| count.state.needs_operator());
     let mut tabs = vec![Tab {
         label: "Needs an operator",
@@ -146,7 +156,8 @@ fn tabs(counts: &[StateCount], current: Option<&str>) -> Html {
     html! {
         nav.tabs aria-label="Event states" {
             @for tab in &tabs {
-                a href={ "/console/events" @if let Some(state) = tab.state { "?state=" (state) } }
+                @let query = filter.with("state", tab.state).query();
+                a href={ "/console/events" @if !query.is_empty() { "?" (query) } }
                     aria-current=[(tab.state == current).then_some("true")] {
                     (tab.label) " "
                     span.count data-still[tab.needs_operator && tab.events > 0] { (count(tab.events)) @if tab.more { "+" } }
@@ -210,7 +221,7 @@ fn row(event: &EventLine, selectable: bool) -> Html {
     html! {
         tr {
             @if selectable { td.pick { (checkbox(&event.event_id, &seen)) } }
-            td.name { (aggregate_link(&event.aggregate)) }
+            td.name { (aggregate_link(&event.aggregate, Some(&event.tenant))) }
             td.event { (event_link(&event.event_id)) }
             td { (badge(&event.state)) }
             td.line title=[&event.failure] { @if let Some(failure) = &event.failure { (failure) } }

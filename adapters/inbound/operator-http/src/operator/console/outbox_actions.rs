@@ -53,8 +53,9 @@ fn pause(principal: &Principal, params: &Params) -> Action {
         ("SCOPE", "An aggregate"),
     ];
     let hint = "The destination's name, or the aggregate's id. Leave blank for the whole outbox.";
+    let tenant_hint = "Only for an aggregate whose id several tenants have.";
     let kind = params.get("kind").unwrap_or("EVERYTHING");
-    let target = target(kind, params.get("name").unwrap_or("NAME"));
+    let target = PauseLine::new(kind, params.get("name").unwrap_or("NAME"));
     Action {
         word: "fence",
         name: "Pause outbox publishing",
@@ -69,6 +70,7 @@ fn pause(principal: &Principal, params: &Params) -> Action {
         fields: vec![
             Field { input: Input::choice(kinds), ..field("kind", "Target", "", "") },
             field("name", "Name", hint, "").suggesting(Known::Destination).optional(),
+            field("tenant", "Tenant", tenant_hint, "--tenant").optional(),
         ],
         command: target.pause_command(),
         ..Action::default()
@@ -106,14 +108,9 @@ fn unpause(principal: &Principal, status: &OutboxStatus, params: &Params) -> Act
             is_sent: false,
             ..field("pause", "Pause of", "", "")
         }],
-        command: target(kind, name).unpause_command(),
+        command: PauseLine::new(kind, name).unpause_command(),
         ..Action::default()
     }
-}
-
-/// The target of a pause, from which its CLI commands are built.
-fn target(kind: &str, name: &str) -> PauseLine {
-    PauseLine { kind: kind.to_owned(), name: name.to_owned(), aggregate: None }
 }
 
 fn rebind(principal: &Principal) -> Action {

@@ -37,7 +37,8 @@ pub(crate) async fn overview(context: Context) -> Result<Response, ErrorPage> {
 
     let status: OutboxStatus = context.get("/standing").await?;
     let Causes { causes, more } = context.get("/causes").await?;
-    let Throughput { minutes } = context.get("/throughput").await?;
+    let throughput: Option<Throughput> =
+        if context.who.is_limited() { None } else { Some(context.get("/throughput").await?) };
 
     // A limited principal sees no subscriptions, and may not read their counts.
     let delivered = if deployment.subscriptions.is_empty() {
@@ -54,7 +55,7 @@ pub(crate) async fn overview(context: Context) -> Result<Response, ErrorPage> {
         (deliveries(&deployment.subscriptions, &delivered))
         h2 { "Outbox" }
         (figures(&status))
-        (last_hour(&minutes))
+        @if let Some(Throughput { minutes }) = &throughput { (last_hour(minutes)) }
         @if !causes.is_empty() {
             section aria-labelledby="causes" {
                 h2 #causes { "Failed events by cause" }

@@ -35,7 +35,7 @@ pub(super) fn keep_events(
             @if principal.may(Permission::Destroy) && !principal.is_limited() {
                 a href=(form) { "re-append them in order" } "."
             } @else {
-                "ask an operator with unrestricted roles to run " code { "countersign bulk compensate" } "."
+                "ask an operator with unrestricted roles to re-append them in order."
             }
         }
     })

@@ -67,7 +67,7 @@ fn row(event: &ScheduledLine, may_cancel: bool) -> Html {
     let details = format!("{URL}/{}", segment(&event.event_id));
     html! {
         tr {
-            td.name { (aggregate_link(&event.aggregate)) @if let Some(tenant) = &event.tenant { " of " (tenant) } }
+            td.name { (aggregate_link(&event.aggregate, event.tenant.as_deref())) }
             td { (badge(&event.state)) }
             td data-prefix="due" { (time(&event.due_at)) }
             td.event {

@@ -14,6 +14,7 @@ use application_core::shell;
 use axum::extract::Path;
 use axum::response::{IntoResponse as _, Redirect, Response};
 use library_operator_api::scheduled::ScheduledLine;
+use library_operator_api::tenant;
 use maud::{Html, html};
 use serde::de::IgnoredAny;
 
@@ -36,7 +37,11 @@ pub(crate) async fn show(context: Context, Path(id): Path<String>) -> Result<Res
         (command(&shell::command("scheduled show", &id)))
     };
 
-    let title = format!("{} · {}", event.contract, event.aggregate);
+    let title = format!(
+        "{} · {}",
+        event.contract,
+        tenant::qualify(&event.aggregate, event.tenant.as_deref())
+    );
     Ok(page(&context, &title, &body))
 }
 
@@ -76,7 +81,7 @@ fn subject(event: &ScheduledLine) -> Html {
     html! {
         p.subject {
             a href=(url(&event.event_id)) { (event.event_id) } " " (badge(&event.state)) " " (event.contract)
-            " of " (event.aggregate) ", due " (timestamp(&event.due_at))
+            " of " (tenant::qualify(&event.aggregate, event.tenant.as_deref())) ", due " (timestamp(&event.due_at))
         }
     }
 }
@@ -160,7 +165,7 @@ fn facts(event: &ScheduledLine) -> Html {
             @if let Some(destination) = &event.destination {
                 dt { "Destination" } dd { (destination) }
             }
-            dt { "Aggregate" } dd { (aggregate_link(&event.aggregate)) }
+            dt { "Aggregate" } dd { (aggregate_link(&event.aggregate, event.tenant.as_deref())) }
             @if let Some(tenant) = &event.tenant { dt { "Tenant" } dd { (tenant) } }
             @if let Some(user) = &event.scheduled_by { dt { "Scheduled by" } dd { (user) } }
         }

@@ -101,7 +101,7 @@ pub(crate) async fn events(
             version: json!({ "deliveryGeneration": generation, "rowVersion": row_version }),
             current: unchanged.is_some(),
             cells: html! {
-                td.name { @if let Some(event) = &event { (aggregate_link(&event.aggregate)) } }
+                td.name { @if let Some(event) = &event { (aggregate_link(&event.aggregate, Some(&event.tenant))) } }
                 td.event { (event_link(id)) }
             },
             excluded,

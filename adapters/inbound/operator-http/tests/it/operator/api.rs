@@ -408,7 +408,7 @@ fn every_path_declares_its_permission() {
             "post /inbox/{record}/attempts: outbox:read outbox:payload",
             "post /inbox/{record}/dispositions: outbox:disposition outbox:disposition:destructive",
             "post /inbox/{record}/hold: outbox:disposition",
-            "post /outbox/{eventId}/dispositions: outbox:read outbox:disposition outbox:disposition:destructive",
+            "post /outbox/{eventId}/dispositions: outbox:disposition outbox:disposition:destructive",
             "post /outbox/{eventId}/legal-hold: outbox:read outbox:control",
             "post /outbox/{eventId}/payload: outbox:read outbox:payload",
             "post /rebindings: outbox:control",

@@ -52,6 +52,13 @@ async fn responses_need_the_payload_permission_and_are_audited() {
         for path in ["/inbox", &format!("/inbox/{RECORD}"), "/audit"] {
             assert!(!database.read(path).await.to_string().contains("hunter2"), "{path}");
         }
+
+        // A worker's failure has the status 0, and an error instead of a response.
+        for (status, heading) in [("422", "<h1>Responses</h1>"), ("0", "<h1>Errors</h1>")] {
+            database.execute(&RECORD_TWO_FAILED_ATTEMPTS.replacen("422", status, 1)).await.unwrap();
+            let read = respond(&owner, signed_in(Request::post(&form)), FORM).await;
+            assert!(read.body().contains(heading), "{}", read.body());
+        }
     })
     .await;
 }

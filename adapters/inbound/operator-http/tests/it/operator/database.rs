@@ -31,9 +31,9 @@ pub(super) async fn with_database(test: impl AsyncFnOnce(&OperatorDatabase)) {
     let url = testkit::postgres::server();
     let server: PgConnectOptions = url.parse().unwrap();
     let name = format!("operators_{}", uuid::Uuid::new_v4().simple());
-    testkit::postgres::create_empty(&name).await;
+    testkit::postgres::create_migrated(&name).await;
     let owner = server.database(&name);
-    migrate_and_publish(&store(owner.clone())).await;
+    publish(&store(owner.clone())).await;
     let operator = owner.clone().options([("role", "countersign_operator")]);
     let store = Arc::new(store(operator));
     test(&OperatorDatabase { owner, store }).await;
@@ -45,9 +45,8 @@ fn store(options: PgConnectOptions) -> PostgresStore {
     PostgresStore::with_deadline(options, connections, Duration::from_mins(1))
 }
 
-/// Creates the schema, and stores the fixture's destinations and contracts.
-async fn migrate_and_publish(store: &PostgresStore) {
-    store.migrate().await.unwrap();
+/// Stores the fixture's destinations and contracts.
+async fn publish(store: &PostgresStore) {
     let destinations = DESTINATIONS.map(|(name, partitions)| Destination {
         name: name.to_owned(),
         topic: name.replace('-', "."),
@@ -97,6 +96,11 @@ impl OperatorDatabase {
         surface(operators, sessions, authenticator, Arc::new(Vec::new))
     }
 
+    /// A store with the privileges of the database's owner.
+    pub(super) fn owners_store(&self) -> PostgresStore {
+        store(self.owner.clone())
+    }
+
     /// Runs statements as the database's owner.
     pub(super) async fn execute(&self, sql: &str) -> sqlx::Result<()> {
         let mut connection = self.owner.connect().await?;
@@ -116,6 +120,11 @@ impl OperatorDatabase {
             "SELECT countersign.append('shop.order.placed', '{id}', '{{}}'::text, event_id => '{id}')"
         );
         self.execute(&append).await.unwrap();
+        self.hold_event(id).await;
+    }
+
+    /// Puts a pending event on hold.
+    pub(super) async fn hold_event(&self, id: &str) {
         let hold = json!({ "disposition": "HOLD", "deliveryGeneration": 1, "rowVersion": 0 });
         let path = format!("{BASE}/outbox/{id}/dispositions");
         let request = post(&path, &format!("hold-{id}"), &action_body(&hold));
@@ -129,7 +138,7 @@ impl OperatorDatabase {
             Arc::new(|tx, _| Box::pin(async move { Ok(tx) }));
         let connections = 4;
         let max_stored_records = 100;
-        let inbox = store(self.owner.clone()).inbox(
+        let inbox = self.owners_store().inbox(
             consumer("revenue"),
             handler,
             connections,

@@ -27,6 +27,26 @@ async fn the_console_has_a_form_for_every_descriptor() {
     }
 }
 
+/// The console shows the same message as the CLI.
+#[test]
+fn every_result_is_in_sentences() {
+    // This takes every optional branch of the messages.
+    let outcome = json!({
+        "bulkId": "b", "more": true, "excluded": ["one"], "handovers": ["mail"], "throttled": true,
+        "groups": ["g"], "hostId": "h", "replacesInstance": true, "unverifiedDestinations": ["mail"],
+        "remaining": 1, "pastHorizon": 1, "unexplained": 1,
+    });
+
+    for descriptor in ActionKind::ALL.iter().map(|kind| kind.descriptor()) {
+        for line in (descriptor.success)("billing", &outcome).lines() {
+            assert!(line.starts_with(char::is_uppercase) && line.ends_with('.'), "{line}");
+
+            let is_state_name = |word: &str| word.len() > 3 && word.chars().all(char::is_uppercase);
+            assert!(!line.split([' ', '.', ',']).any(is_state_name), "{line}");
+        }
+    }
+}
+
 #[tokio::test]
 async fn checks_the_descriptors_permission_and_the_subjects_destination() {
     let harness = ApiHarness::new().await;

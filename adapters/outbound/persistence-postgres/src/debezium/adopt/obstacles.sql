@@ -40,6 +40,6 @@ SELECT format('contract %s must be published for topic %s, with format = "record
                     WHERE (c.contract_id, c.payload_version, d.topic, d.format) = (contract, 1, routed.topic, 'record')
                       AND d.tenants <> 'required')
 UNION ALL
-SELECT format('contract %s.v1 is retired; run `countersign contracts unretire`', contract_id)
+SELECT format('contract %s.v1 is retired; run `countersign contracts unretire %1$s.v1`', contract_id)
   FROM plan, jsonb_each_text(plan.topics) AS routed, countersign.outbox_route
  WHERE (contract_id, payload_version) = (routed.value, 1) AND retired_reason IS NOT NULL

@@ -7,7 +7,9 @@
 WITH matching AS NOT MATERIALIZED (
     SELECT erasure_id, state, aggregate_id, encode(aggregate_sha256, 'hex') AS aggregate_sha256, aggregate_type,
            tenant_scope, requested_by, reference, approved_by, applied_by, waiting_for,
-           matches::text, preview::text, erased::text, offsets, remaining,
+           matches::text, preview::text, erased::text, offsets,
+           -- Until the erasure is done, `remaining` has the preview's advice on how to apply it.
+           CASE WHEN state IN ('RUNNING', 'CANCELLED') THEN '{}' ELSE remaining END AS remaining,
            (extract(epoch FROM requested_at) * 1000000)::bigint AS requested_at,
            (extract(epoch FROM finished_at) * 1000000)::bigint AS finished_at, erasure.requested_at AS sort_key
       FROM countersign.outbox_erasure erasure

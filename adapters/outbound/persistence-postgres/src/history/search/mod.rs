@@ -14,11 +14,12 @@ use crate::errors::Result;
 use crate::store::Tx;
 use application_core::history::ports::search::{
     Compensations, ConsumerOutcome, ErasedEvents, EventQuery, EventSearch, FoundEvent, FoundPage,
-    TailBatch,
+    PausedAggregate, TailBatch,
 };
-use application_core::inbox::ports::Consumer;
+use application_core::inbox::ports::{Consumer, DeadLetter};
 use application_core::operator::ports::AuditCriteria;
 use application_core::operator::ports::HeldRecord;
+use application_core::operator::ports::InvalidData;
 use application_core::operator::ports::PageRequest;
 use application_core::operator::ports::rows;
 use application_core::operator::ports::rows::{Decoded, Row as _};
@@ -27,8 +28,7 @@ use domain_core::audit::AuditRow;
 use domain_core::consumption::Consumption;
 use domain_core::delivery::State;
 use domain_core::envelope::Envelope;
-use domain_core::identity::{EventId, SYSTEM_SCOPE};
-use domain_core::inbox::Trouble;
+use domain_core::identity::{EventId, SYSTEM_SCOPE, TenantScope};
 use domain_core::instant::DatabaseInstant;
 use domain_core::tail::{Poll, TailCursor};
 use serde_json::json;
@@ -60,20 +60,31 @@ impl EventSearch for PostgresStore {
         .await
     }
 
-    /// Names the aggregate of each paused ordering key, from the `head` (the envelope without its
-    /// payload) of one of its events.
+    /// Names the aggregate of each ordering key, from the `head` (the envelope without its payload)
+    /// of one of its events.
     async fn paused_aggregates(
         &self,
         keys: &[&str],
-    ) -> Result<BTreeMap<String, String>, StoreError> {
+    ) -> Result<BTreeMap<String, PausedAggregate>, StoreError> {
         let find =
             || sqlx::query(include_str!("../../operator/sql/paused_aggregates.sql")).bind(keys);
         let heads: Vec<(String, String)> = self.run_query(find).await?.all()?;
+
         let named = heads.into_iter().filter_map(|(key, head)| {
             let head = Envelope::read(&head).ok()?;
-            Some((key, format!("{} {}", head.aggregate_type, head.aggregate_id)))
+            let aggregate = PausedAggregate {
+                name: format!("{} {}", head.aggregate_type, head.aggregate_id),
+                tenant: TenantScope::from_stored(head.tenant_id.unwrap_or(SYSTEM_SCOPE)).ok()?,
+                destination: head.destination.parse().ok()?,
+            };
+            Some((key, aggregate))
         });
         Ok(named.collect())
+    }
+
+    async fn idle_pauses(&self) -> Result<Vec<String>, StoreError> {
+        let find = || sqlx::query(include_str!("../../operator/sql/idle_pauses.sql"));
+        Ok(self.run_query(find).await?.each(|row| row.get("name"))?)
     }
 
     async fn event_at(&self, record: &HeldRecord) -> Result<Option<EventId>, StoreError> {
@@ -124,13 +135,16 @@ pub(crate) async fn record_dead_letter(
     tx: Tx,
     consumer: &Consumer,
     event_id: Option<&str>,
-    failure: &Trouble,
+    letter: &DeadLetter,
 ) -> Result<()> {
-    let record = sqlx::query("SELECT countersign.record_dead_letter($1, $2, $3, $4)")
+    let record = sqlx::query("SELECT countersign.record_dead_letter($1, $2, $3, $4, $5, $6, $7)")
         .bind(consumer.id.as_str())
         .bind(consumer.effect_generation)
         .bind(event_id)
-        .bind(failure.class.as_str());
+        .bind(letter.failure.class.as_str())
+        .bind(&letter.failure.reason)
+        .bind(letter.status.map(i32::from))
+        .bind(&letter.topic);
     tx.fetch_and_commit(record).await.map(drop)
 }
 
@@ -311,6 +325,8 @@ fn outcome(row: Columns<'_>) -> Decoded<ConsumerOutcome> {
     let effect_generation = row.get("effect_generation")?;
     let topic: Option<String> = row.get("topic")?;
     let attempts: i32 = row.get("attempts")?;
+    let past = serde_json::from_str(row.text("past")?)
+        .map_err(|error| InvalidData(format!("past_failures: {error}")))?;
 
     let record = match topic {
         Some(topic) => Some(HeldRecord {
@@ -332,5 +348,6 @@ fn outcome(row: Columns<'_>) -> Decoded<ConsumerOutcome> {
         record,
         attempts: attempts.unsigned_abs(),
         retry_at: row.optional_instant("retry_micros")?,
+        past,
     })
 }

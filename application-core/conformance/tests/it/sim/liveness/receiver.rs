@@ -20,8 +20,8 @@ use application_core::BrokerError;
 use application_core::clock::Timer as _;
 use application_core::inbox::consume::{DeadLetters, Observation, Observer};
 use application_core::inbox::ports::{
-    ApplyError, AttemptInfo, Decisions, FailedAttempt, Fingerprint, HoldOutcome, Inbox, Later,
-    Received, Record, Response,
+    ApplyError, AttemptInfo, DeadLetter, Decisions, FailedAttempt, Fingerprint, HoldOutcome, Inbox,
+    Later, Received, Record, Response,
 };
 use application_core::store::StoreError;
 use domain_core::inbox::schedule::FailureKind;
@@ -200,7 +200,7 @@ impl Inbox for Simulation {
         })
     }
 
-    async fn dead_lettered(&self, record: &Record, _: &Trouble) -> Result<(), StoreError> {
+    async fn dead_lettered(&self, record: &Record, _: &DeadLetter) -> Result<(), StoreError> {
         self.reach_database().await?;
         let (plan, _, mut state) = self.parts();
         let event = record.offset as usize;
@@ -255,6 +255,10 @@ impl Inbox for Simulation {
 
 #[async_trait::async_trait]
 impl DeadLetters for Simulation {
+    fn topic(&self) -> &str {
+        "dead"
+    }
+
     async fn send(&self, record: &Record, _: &Trouble, _: Duration) -> Result<(), BrokerError> {
         let (plan, now, mut state) = self.parts();
         let event = record.offset as usize;

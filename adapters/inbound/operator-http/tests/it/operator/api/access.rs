@@ -79,11 +79,9 @@ async fn names_the_missing_permission_only_to_roles_that_can_see_the_event() {
     // A role that cannot see the event gets the same response as for an unknown id.
     let everything = Permission::ALL;
     let unknown = call(&harness.with_permissions(everything, None), get(&path("nobody", ""))).await;
-    for unauthorized in [
-        harness.with_permissions(&[Permission::Dispose, Permission::Destroy], None),
-        harness.with_permissions(everything, Some("mail")),
-        harness.for_tenant("acme"),
-    ] {
+    for unauthorized in
+        [harness.with_permissions(everything, Some("mail")), harness.for_tenant("acme")]
+    {
         for request in [dispose("HOLD"), get(&path(&harness.event, ""))] {
             let (status, mut problem) = call(&unauthorized, request).await;
             problem["request_id"] = unknown.1["request_id"].clone();
@@ -108,6 +106,39 @@ async fn names_the_missing_permission_only_to_roles_that_can_see_the_event() {
     assert_eq!((status, &problem["code"]), (StatusCode::FORBIDDEN, &json!("BEYOND_ROLE")));
 }
 
+#[tokio::test]
+async fn the_permission_to_dispose_acts_alone() {
+    let harness = ApiHarness::new().await;
+    let hold = |event: &str| post(&path(event, "/dispositions"), "k", &decision("HOLD"));
+    let elsewhere = harness.with_permissions(&[Permission::Dispose], Some("mail"));
+    assert_eq!(call(&elsewhere, hold(&harness.event)).await.0, StatusCode::NOT_FOUND);
+
+    let router = harness.with_permissions(&[Permission::Dispose], None);
+    let (status, outcome) = call(&router, hold(&harness.event)).await;
+    assert_eq!(status, StatusCode::OK, "{outcome}");
+}
+
+#[tokio::test]
+async fn a_role_that_cannot_read_is_told_so_whether_or_not_the_object_exists() {
+    let harness = ApiHarness::new().await;
+    let router = harness.with_permissions(&[Permission::Payload, Permission::Control], None);
+    let legal_hold = action_body(&json!({ "held": true }));
+
+    for id in [harness.event.as_str(), "nobody"] {
+        for (request, missing) in [
+            (get(&path(id, "")), "outbox:read"),
+            (get(&format!("{BASE}/bulk/{id}")), "outbox:read"),
+            (get(&format!("{BASE}/scheduled/{id}")), "outbox:read"),
+            (post(&path(id, "/payload"), "k", &action_body(&json!({}))), "outbox:read"),
+            (post(&path(id, "/legal-hold"), "k", &legal_hold), "outbox:read"),
+            (post(&path(id, "/dispositions"), "k", &decision("HOLD")), "outbox:disposition"),
+        ] {
+            let (status, problem) = call(&router, request).await;
+            assert_eq!((status, &problem["permission"]), (StatusCode::FORBIDDEN, &json!(missing)));
+        }
+    }
+}
+
 /// Every read is audited, and the event details, the event list and the audit log never include the
 /// payload.
 #[tokio::test]
@@ -126,11 +157,7 @@ async fn reading_a_payload_needs_the_permission_and_a_reason() {
     let (status, problem) = call(&on_call, read(&reason)).await;
     assert_eq!((status, &problem["permission"]), (StatusCode::FORBIDDEN, &json!("outbox:payload")));
 
-    for unauthorized in
-        [harness.with_permissions(&[Permission::Payload], None), harness.for_tenant("acme")]
-    {
-        assert_eq!(call(&unauthorized, read(&reason)).await.0, StatusCode::NOT_FOUND);
-    }
+    assert_eq!(call(&harness.for_tenant("acme"), read(&reason)).await.0, StatusCode::NOT_FOUND);
 
     // The reason and the reference are required.
     let owner = harness.owner("ada");

@@ -4,16 +4,18 @@ import json
 from contextlib import suppress
 from decimal import Decimal
 from enum import Enum
+from functools import lru_cache
 from types import NoneType
 from typing import Any
 
 from ._annotations import shape_of
 from ._hints import field_name
-from ._scalars import Number, is_rounded, require, to_choice, to_scalar, without_exact_numbers
+from ._scalars import Number, is_rounded, require, scalar_base, to_choice, to_scalar, without_exact_numbers
 from ._shape import Form, Shape
 from ._unions import Ranking
 
 _MAX_FINDINGS = 20
+_UNCONVERTED = frozenset({str, int, bool, NoneType})
 
 
 class Mismatch(Exception):
@@ -30,9 +32,47 @@ def parse_payload(model: Any, payload: object, content: bytes = b"") -> Any:
     If `content` is the record or request that the payload came from, numbers are read from its digits.
     """
     try:
-        return _Reader().read(shape_of(model), _with_exact_numbers(payload, content), "payload")
+        shape = shape_of(model)
+        exact = _with_exact_numbers(payload, content) if _digits_matter(shape, payload) else payload
+        return _Reader(has_exact_numbers=exact is not payload).read(shape, exact, "payload")
     except RecursionError:
         raise Mismatch("payload: is nested too deeply") from None
+
+
+def _digits_matter(shape: Shape, payload: object) -> bool:
+    """Whether the result may depend on digits that a `float` has lost. Recovering them takes a second parse."""
+    try:
+        return _reads_fractions_exactly(shape) or not _has_only_fractions(payload)
+    except RecursionError:
+        return True
+
+
+@lru_cache(maxsize=1024)
+def _reads_fractions_exactly(model: Shape) -> bool:
+    """A `Decimal` does, and so does the choice among a union's alternatives."""
+    pending, seen = [model], {model}
+    while pending:
+        shape = pending.pop()
+        is_decimal = shape.form is Form.SCALAR and scalar_base(shape.kind) is Decimal
+        if is_decimal or sum(alternative.kind is not NoneType for alternative in shape.alternatives()) > 1:
+            return True
+
+        inner = {*shape.parts, *(member.shape for member in shape.members)} - seen
+        seen |= inner
+        pending += inner
+    return False
+
+
+def _has_only_fractions(value: Any) -> bool:
+    """Whether this is plain JSON in which no `float` can be a rounded integer, as a whole or infinite one can."""
+    kind = type(value)
+    if kind is not dict and kind is not list:
+        return value % 1 > 0 if kind is float else kind in _UNCONVERTED
+
+    for member in value.values() if kind is dict else value:
+        if type(member) not in _UNCONVERTED and not _has_only_fractions(member):
+            return False
+    return True
 
 
 def _with_exact_numbers(payload: object, content: bytes) -> object:
@@ -48,24 +88,31 @@ def _with_exact_numbers(payload: object, content: bytes) -> object:
 class _Reader:
     """Reads one payload."""
 
-    def __init__(self) -> None:
+    def __init__(self, *, has_exact_numbers: bool) -> None:
+        self._has_exact_numbers = has_exact_numbers
         self._ranking = Ranking()
 
     def read(self, shape: Shape, value: Any, path: str) -> Any:
+        if type(value) is shape.kind and shape.kind in _UNCONVERTED and shape.form is Form.SCALAR:
+            return value
+
         match shape.form:
             case Form.ANY:
                 return without_exact_numbers(value)
             case Form.UNION:
                 return self._union(shape, value, path)
             case Form.PYDANTIC:
-                return _validate(shape.kind, json.dumps(self._for_pydantic(shape, value)), path)
+                rewritten = self._for_pydantic(shape, value) if self._has_exact_numbers else value
+                return _validate(shape.kind, json.dumps(rewritten), path)
             case Form.UNREADABLE:
                 raise _Unreadable(
                     f"{path} has the type {shape.kind!r}, which cannot be read from JSON;"
                     " change it, or use a Pydantic model")
 
-        with suppress(ValueError, ArithmeticError):  # their messages may quote the value
+        try:
             return self._construct(shape, value, path)
+        except (ValueError, ArithmeticError):
+            pass  # their messages may quote the value
         raise Mismatch(f"{path}: expected {shape.name}")
 
     def _construct(self, shape: Shape, value: Any, path: str) -> Any:
@@ -95,6 +142,7 @@ class _Reader:
         with suppress(Mismatch):
             return self.read(shape, key, path)
 
+        self._has_exact_numbers = True
         for parse in (int, lambda text: json.loads(text, parse_float=Number)):
             with suppress(ValueError):
                 return self.read(shape, parse(key), path)

@@ -38,6 +38,9 @@ final class Worker {
         void run(WorkerRequest request, ReceivedEvent event) throws SQLException;
     }
 
+    /** After the worker has listened for an offer, its next claim is due at once. */
+    private record Claim(List<WorkerRequest> requests, boolean hasListened) {}
+
     private final String subscription;
     private final String[] contracts;
     /** Lets serve keep this worker's claims alive while its transactions have all its connections. Null if no claim needs that. */
@@ -45,6 +48,7 @@ final class Worker {
     private final long stopNanos;
     private final WorkerDatabase database;
     private final WorkerSlots slots;
+    private final WorkerWaker waker;
     private final ExecutorService threads = Executors.newCachedThreadPool(task -> {
         var thread = new Thread(task, "countersign-worker");
         thread.setDaemon(true); // a handler that hangs must not keep the process alive
@@ -73,6 +77,7 @@ final class Worker {
         stopNanos = NANOSECONDS.convert(inbox.stopLimit());
         database = new WorkerDatabase(Objects.requireNonNull(dataSource, "dataSource"), threads);
         slots = new WorkerSlots(concurrency, inbox, handlers, transaction, database, threads, message -> log(Level.WARNING, message));
+        waker = new WorkerWaker(subscription, dataSource);
     }
 
     /** The calling thread only waits, so that the limit of a stop begins at once, even if the database does not answer. */
@@ -93,6 +98,7 @@ final class Worker {
             Thread.currentThread().interrupt();
         } finally {
             poller.interrupt();
+            waker.stop();
             stop(polled.thenCompose(_ -> slots.drained()));
             renewer.interrupt();
         }
@@ -160,9 +166,12 @@ final class Worker {
     }
 
     private void poll() throws SQLException, InterruptedException {
+        boolean hasListened = false;
         try {
             if (!slots.isFull() && check() && !Thread.currentThread().isInterrupted()) {
-                for (WorkerRequest request : database.call(this::claim)) {
+                Claim claim = slots.isEmpty() ? database.call(this::claimOrWait, WorkerWaker.LONGEST_WAIT) : new Claim(database.call(this::claim), false);
+                hasListened = claim.hasListened();
+                for (WorkerRequest request : claim.requests()) {
                     slots.start(request);
                     activeAt = now();
                 }
@@ -178,10 +187,18 @@ final class Worker {
         if (isIdle()) {
             slots.forgetConnections();
         }
-        if (slots.freed.tryAcquire(Math.clamp((now() - activeAt) / 4, 1, 100), MILLISECONDS)) {
+        if (slots.freed.tryAcquire(hasListened ? 0 : Math.clamp((now() - activeAt) / 4, 1, 100), MILLISECONDS)) {
             activeAt = now();
         }
         slots.freed.drainPermits();
+    }
+
+    private Claim claimOrWait(Connection connection) throws SQLException {
+        List<WorkerRequest> requests = claim(connection);
+        if (requests.isEmpty() && waker.claimOrWait(connection, this::claim) instanceof List<WorkerRequest> late) {
+            return new Claim(late, true);
+        }
+        return new Claim(requests, false);
     }
 
     private List<WorkerRequest> claim(Connection connection) throws SQLException {

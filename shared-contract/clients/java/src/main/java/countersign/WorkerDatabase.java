@@ -57,6 +57,11 @@ final class WorkerDatabase {
 
     /** Runs on a connection in auto-commit mode. An interrupt ends only the wait for the pool, so that no claim is lost. */
     <T> T call(Transactions.Work<T> work) throws SQLException {
+        return call(work, Duration.ZERO);
+    }
+
+    /** {@link #call(Transactions.Work)} for work that may spend this much longer waiting on purpose. */
+    <T> T call(Transactions.Work<T> work, Duration wait) throws SQLException {
         Duration limit = System.nanoTime() - shortUntil < 0 ? SHORT_LIMIT : LIMIT;
         var lent = new CompletableFuture<Connection>();
         var ended = new CompletableFuture<Outcome<T>>();
@@ -77,7 +82,7 @@ final class WorkerDatabase {
             }
         }
 
-        Outcome<T> outcome = ended.completeOnTimeout(null, limit.toNanos(), NANOSECONDS).join();
+        Outcome<T> outcome = ended.completeOnTimeout(null, limit.plus(wait).toNanos(), NANOSECONDS).join();
         if (outcome != null) {
             return outcome.get();
         }

@@ -73,6 +73,10 @@ final class WorkerSlots {
         return running.keySet().stream().filter(request -> request.isOutside).map(request -> request.token).toList();
     }
 
+    boolean isEmpty() {
+        return running.isEmpty();
+    }
+
     boolean isFull() {
         return running.size() >= concurrency;
     }

@@ -10,6 +10,8 @@ import static org.junit.jupiter.api.Assertions.assertThrows;
 import static org.junit.jupiter.api.Assertions.assertTrue;
 
 import com.zaxxer.hikari.HikariDataSource;
+import java.lang.reflect.InvocationTargetException;
+import java.lang.reflect.Proxy;
 import java.net.InetAddress;
 import java.net.ServerSocket;
 import java.net.Socket;
@@ -28,6 +30,7 @@ import java.util.concurrent.atomic.AtomicInteger;
 import java.util.logging.Level;
 import java.util.logging.Logger;
 import java.util.stream.IntStream;
+import java.util.stream.Stream;
 import org.junit.jupiter.api.AfterAll;
 import org.junit.jupiter.api.AfterEach;
 import org.junit.jupiter.api.BeforeAll;
@@ -39,6 +42,7 @@ import org.junit.jupiter.api.io.TempDir;
 import org.junit.jupiter.params.ParameterizedTest;
 import org.junit.jupiter.params.provider.EnumSource;
 import org.junit.jupiter.params.provider.ValueSource;
+import org.postgresql.core.BaseConnection;
 import org.springframework.jdbc.core.JdbcTemplate;
 import org.springframework.jdbc.datasource.DelegatingDataSource;
 import org.springframework.jdbc.support.JdbcTransactionManager;
@@ -489,10 +493,12 @@ class WorkerTest {
         assertEquals(List.of(), column(CLAIMED));
     }
 
-    @Test
-    void recoversFromALostConnection() throws Exception {
+    /** With two connections, the idle worker waits for a notification. */
+    @ParameterizedTest
+    @ValueSource(ints = {1, 2})
+    void recoversFromALostConnection(int connections) throws Exception {
         offer("a");
-        start(Framework.JDBC, 1, this::write);
+        start(Framework.JDBC, connections, this::write);
         awaitApplied("a");
 
         Database.waitUntil(() -> {
@@ -501,6 +507,121 @@ class WorkerTest {
         });
         offer("b");
         awaitApplied("a", "b");
+    }
+
+    /** Sees each call of a connection or its driver before it runs. A result other than null replaces the call. */
+    private interface Interceptor {
+        Object before(Connection connection, String method, Object argument) throws Exception;
+    }
+
+    private static <T extends Connection> T intercept(Class<T> type, T connection, Interceptor interceptor) {
+        return type.cast(Proxy.newProxyInstance(type.getClassLoader(), new Class<?>[] {type}, (_, method, arguments) -> {
+            try {
+                Object replaced = interceptor.before(connection, method.getName(), arguments == null ? null : arguments[0]);
+                Object result = replaced != null ? replaced : method.invoke(connection, arguments);
+                return result instanceof BaseConnection driver ? intercept(BaseConnection.class, driver, interceptor) : result;
+            } catch (InvocationTargetException error) {
+                throw error.getCause();
+            }
+        }));
+    }
+
+    /** Returns the worker's steps so far. A connection that returns to the pool while it listens is a step too. */
+    private List<String> startObserved(int connections, Interceptor interceptor) {
+        List<String> steps = new CopyOnWriteArrayList<>();
+        Interceptor observer = (connection, method, argument) -> {
+            if (method.equals("getNotifications")) {
+                steps.add("wait");
+            } else if (method.equals("prepareStatement") && argument.toString().matches(".*(take|listen_for)_requests.*")) {
+                steps.add(argument.toString().contains("listen") ? "listen" : "claim");
+            } else if (method.equals("close") && (Transactions.query(connection, "SELECT max(name) FROM pg_listening_channels() name") != null
+                    || connection.unwrap(BaseConnection.class).getNotifications().length > 0)) {
+                steps.add("leak");
+            }
+            return interceptor.before(connection, method, argument);
+        };
+        var observed = new DelegatingDataSource(pool) {
+            @Override
+            public Connection getConnection() throws SQLException {
+                return intercept(Connection.class, super.getConnection(), observer);
+            }
+        };
+
+        pool.setMaximumPoolSize(connections);
+        start(() -> {
+            INBOX.run(observed, new Handlers().on(PLACED, (connection, event) -> {
+                steps.add("handle");
+                write(connection, event);
+            }), 1);
+            return Thread.interrupted();
+        });
+        return steps;
+    }
+
+    @Test
+    void anOfferWakesAnIdleWorker() throws Exception {
+        var waits = new AtomicInteger();
+        List<String> steps = startObserved(2, (connection, method, _) -> {
+            if (!method.equals("getNotifications") || waits.incrementAndGet() > 1) {
+                return null;
+            }
+
+            offer("a");
+            var notifications = connection.unwrap(BaseConnection.class).getNotifications(20_000);
+            Transactions.query(connection, "SELECT pg_notify(name, '') FROM pg_listening_channels() name"); // stays in the buffer
+            return notifications;
+        });
+
+        Database.waitUntil(() -> steps.size() >= 6);
+        assertEquals(List.of("claim", "listen", "claim", "wait", "claim", "handle"), List.copyOf(steps).subList(0, 6));
+    }
+
+    @Test
+    void claimsAnOfferThatPrecedesItsListening() throws Exception {
+        var listens = new AtomicInteger();
+        List<String> steps = startObserved(2, (_, _, argument) -> {
+            if (argument instanceof String sql && sql.contains("listen_for_requests") && listens.incrementAndGet() == 1) {
+                offer("a");
+            }
+            return null;
+        });
+
+        Database.waitUntil(() -> steps.size() >= 4);
+        assertEquals(List.of("claim", "listen", "claim", "handle"), List.copyOf(steps).subList(0, 4));
+    }
+
+    @Test
+    void aStopEndsTheWaitForANotification() throws Exception {
+        List<String> steps = startObserved(2, (_, method, _) -> {
+            if (method.equals("getNotifications")) {
+                entered.release();
+                resume.join();
+            }
+            return null;
+        });
+
+        entered.acquire();
+        thread.interrupt();
+        Database.waitUntil(() -> Stream.of(thread.getStackTrace()).anyMatch(frame -> frame.getMethodName().equals("endsWithin")));
+        resume.complete(null);
+        worker.get();
+        assertEquals(List.of("claim", "listen", "claim", "wait"), steps);
+    }
+
+    @Test
+    void pollsBehindAPooler() throws Exception {
+        List<String> steps = startObserved(2, (_, method, _) -> method.equals("getBackendPID") ? -7 : null);
+
+        Database.waitUntil(() -> steps.size() >= 5);
+        assertEquals(List.of("claim", "listen", "claim", "claim", "claim"), List.copyOf(steps).subList(0, 5));
+    }
+
+    @Test
+    void pollsOnThePoolsLastConnection() throws Exception {
+        List<String> steps = startObserved(1, (_, _, _) -> null);
+
+        Database.waitUntil(() -> steps.size() >= 3);
+        assertEquals(List.of("claim", "claim", "claim"), List.copyOf(steps).subList(0, 3));
     }
 
     @Test

@@ -29,7 +29,7 @@ def fetch_alone(handle: Any, sql: str, parameters: list[Any], connected: Callabl
 
     Where that is the default, it takes one round trip. `connected` gets the handle once that has a connection.
     """
-    with _autocommit(handle) as (connection, execute):
+    with in_autocommit(handle) as (connection, execute):
         connected(connection)
         has_run, value = execute(_IF_READ_COMMITTED.format(sql), parameters)
         if has_run:
@@ -49,7 +49,7 @@ async def fetch_alone_async(handle: Any, sql: str, parameters: list[Any], connec
     if _is(handle, "sqlalchemy.ext.asyncio", "AsyncSession", "AsyncConnection"):
         return await handle.run_sync(fetch_alone, sql, parameters, connected)
 
-    async with _autocommit_async(handle) as execute:
+    async with in_autocommit_async(handle) as execute:
         connected(handle)
         has_run, value = await execute(_IF_READ_COMMITTED.format(sql), parameters)
         if has_run:
@@ -63,7 +63,7 @@ async def fetch_alone_async(handle: Any, sql: str, parameters: list[Any], connec
 
 
 @contextmanager
-def _autocommit(handle: Any) -> Iterator[tuple[Any, _Execute]]:
+def in_autocommit(handle: Any) -> Iterator[tuple[Any, _Execute]]:
     """Yields the handle's connection, and a function that runs a statement on it."""
     if _is(handle, "sqlalchemy.orm", "scoped_session"):
         handle = handle()
@@ -96,7 +96,7 @@ def _autocommit(handle: Any) -> Iterator[tuple[Any, _Execute]]:
 
 
 @asynccontextmanager
-async def _autocommit_async(handle: Any) -> AsyncIterator[_Execute]:
+async def in_autocommit_async(handle: Any) -> AsyncIterator[_Execute]:
     if hasattr(handle, "is_in_transaction"):
         yield lambda sql, parameters: handle.fetchrow(_number(sql, "${}"), *parameters)
         return

@@ -21,6 +21,7 @@ from ._hints import setup_hint, with_note
 from ._invocation import Invoker
 from ._jobs import CALL_LIMIT, SWEEP_SECONDS, Job, TaskRunner, ThreadRunner
 from ._pace import Backoff, Pace
+from ._waking import LONGEST_WAIT, NO_REQUESTS, Waker
 
 _CLAIM = (
     "SELECT coalesce(json_agg(json_build_array(token, seconds, headers, encode(body, 'base64'))), '[]')::text"
@@ -68,6 +69,11 @@ class Worker:
         self._runner = (TaskRunner if is_async else ThreadRunner)(connect, self._pace)
         self._deliveries = Deliveries(invoker, self._runner, self._pace, self._backoff)
         self._warn = self._deliveries.warn
+
+        self._waker = Waker(
+            subscription, connect, (_CLAIM, [subscription, self._contracts, 1, [], self._id]),
+            lambda: stop.is_set() or self._deliveries.is_stopping)
+        self._claim_or_wait = self._waker.claim_or_wait_async if is_async else self._waker.claim_or_wait
 
         self._check_at = time.monotonic() + _FIRST_CHECK
         self._renew_at = self._suspicious_until = self._published_by = 0.0
@@ -122,11 +128,23 @@ class Worker:
                 await self._after_claim()
             if self._pace.active_at > job.connected_at and self._pace.room():
                 return  # a slot became free meanwhile
+            if job.result == NO_REQUESTS and await self._await_offer():
+                return
 
         await self._wait(min(max((time.monotonic() - self._pace.active_at) / 4, _SHORTEST_SLEEP), SWEEP_SECONDS))
 
+    async def _await_offer(self) -> bool:
+        """Returns False if the worker must sleep before its next claim, because it could not wait."""
+        if not (self._waker.is_possible and self._pace.is_idle()) or self._stop.is_set():
+            return False
+
+        job = Job(self._claim_or_wait, self._call_deadline() + LONGEST_WAIT, self._end_claim, self._pace)
+        self._runner.start(job)
+        await self._join(job)
+        return self._has_succeeded(job) and job.result is not None
+
     def _end_claim(self, claim: Job) -> None:
-        if claim.failure:
+        if claim.result is None:
             return
 
         rows = json.loads(claim.result)
@@ -193,11 +211,17 @@ class Worker:
 
     async def _call(self, sql: str, parameters: list[Any], done: Callable[[Job], None] = lambda _: None) -> Job:
         """Runs a statement, and returns its job after that has ended. `done` runs even if the loop is interrupted."""
-        limit = _SHORT_CALL_LIMIT if time.monotonic() < self._suspicious_until else CALL_LIMIT
-        job = self._runner.call(sql, parameters, time.monotonic() + limit, done)
+        job = self._runner.call(sql, parameters, self._call_deadline(), done)
+        await self._join(job)
+        return job
+
+    def _call_deadline(self) -> float:
+        now = time.monotonic()
+        return now + (_SHORT_CALL_LIMIT if now < self._suspicious_until else CALL_LIMIT)
+
+    async def _join(self, job: Job) -> None:
         while job in self._runner.jobs:
             await self._wait(SWEEP_SECONDS)
-        return job
 
     async def _wait(self, seconds: float) -> None:
         await self._runner.wait(seconds)

@@ -63,6 +63,7 @@ class Worker:
     def __init__(self, driver: str, url: str) -> None:
         self.driver, self.url = driver, url
         self.options: dict[str, Any] = {"concurrency": 4}
+        self.pool_size = 1
         self.has_returned = False
         self.handlers: Any = {PLACED: self.handle_async if "async" in driver else self.handle}
         self.stop: Any = asyncio.Event() if "async" in driver else threading.Event()
@@ -95,7 +96,8 @@ class Worker:
         with ExitStack() as stack:
             if self.driver == "psycopg":
                 options = {"row_factory": psycopg.rows.dict_row}
-                connect: Any = stack.enter_context(ConnectionPool(self.url, min_size=1, kwargs=options)).connection
+                pool = ConnectionPool(self.url, min_size=self.pool_size, kwargs=options)
+                connect: Any = stack.enter_context(pool).connection
             elif self.driver.startswith("sqlalchemy"):
                 engine = create_engine(sqlalchemy_url(self.url, "psycopg"), **ONE_CONNECTION)
                 stack.callback(engine.dispose)
@@ -111,10 +113,10 @@ class Worker:
         async with AsyncExitStack() as stack:
             if self.driver == "asyncpg":
                 connect = (await stack.enter_async_context(
-                    asyncpg.create_pool(self.url, min_size=1, max_size=1))).acquire
+                    asyncpg.create_pool(self.url, min_size=1, max_size=self.pool_size))).acquire
             elif self.driver == "psycopg-async":
                 connect = (await stack.enter_async_context(
-                    AsyncConnectionPool(self.url, min_size=1, open=False))).connection
+                    AsyncConnectionPool(self.url, min_size=self.pool_size, open=False))).connection
             else:
                 engine = create_async_engine(sqlalchemy_url(self.url, "asyncpg"), **ONE_CONNECTION)
                 stack.push_async_callback(engine.dispose)
@@ -172,7 +174,8 @@ def offer(
     query(
         "INSERT INTO countersign.inbox_request (consumer_id, effect_generation, tenant_scope, event_id, contract_id,"
         " envelope_sha256, headers, body, time_limit, expires_at) VALUES ('billing', 0, 'system', %s, %s, sha256(%s),"
-        " %s, %s, %s * interval '1 second', now() + interval '1 hour') RETURNING 1",
+        " %s, %s, %s * interval '1 second', now() + interval '1 hour')"
+        " RETURNING pg_notify(countersign.request_channel(consumer_id), '')",
         [event_id, contract, body, '{"countersign-attempt": "2"}', body, seconds])
 
 

@@ -55,7 +55,7 @@ interface Root {
   session: { client: PgClient };
 }
 
-interface PgClient {
+export interface PgClient {
   query(text: string, values?: unknown[]): Promise<{ command: string; rows: unknown[] }>;
 }
 
@@ -147,12 +147,15 @@ export async function runAlone(
     });
   }
 
-  return withClient(database, async (client) => {
-    await (setsIsolation && client.query(`BEGIN ${READ_COMMITTED}`));
-    const result = await use({ query: async (text, values) => (await client.query(text, values)).rows });
-    await (setsIsolation && client.query("COMMIT"));
-    return result;
-  });
+  return withClient(database, (client) => runAloneOn(client, setsIsolation, use));
+}
+
+/** `runAlone` on a borrowed client of pg, which must be destroyed after a failure. */
+export async function runAloneOn(client: PgClient, setsIsolation: boolean, use: (transaction: Transaction) => Promise<string>): Promise<string> {
+  await (setsIsolation && client.query(`BEGIN ${READ_COMMITTED}`));
+  const result = await use({ query: async (text, values) => (await client.query(text, values)).rows });
+  await (setsIsolation && client.query("COMMIT"));
+  return result;
 }
 
 /** Runs this library's own statements in a transaction of the framework. */
@@ -234,7 +237,7 @@ async function frameworkOf(database: object): Promise<Begin | undefined> {
     refuseIf(has(root, "rollback"));
     if (has(root.session.client, "setTypeParser")) {
       await requireIdle(root.session.client, IS_FIRST); // Drizzle on a single pg client
-    } else if ("totalCount" in root.session.client && !types.isProxy(root) && !Object.hasOwn(root, "transaction")) {
+    } else if (isPlainDrizzleOnPool(root)) {
       // Drizzle does not listen for its client's errors, and does not release the client if BEGIN fails. A copy would
       // skip the `transaction` of an application's wrapper, so this is only for a plain Drizzle object.
       return (body) => withClient(root.session.client, (client) =>
@@ -255,8 +258,14 @@ async function frameworkOf(database: object): Promise<Begin | undefined> {
   throw new TypeError("expected a pool or client of pg, or the root object of postgres.js, Prisma, Drizzle, Knex, Kysely, TypeORM, Sequelize or MikroORM");
 }
 
+/** Whether it is Drizzle on a pool of pg, without an application's wrapper of `transaction`. */
+export function isPlainDrizzleOnPool(database: object): boolean {
+  const root = database as Root;
+  return has(root, "selectDistinctOn") && "totalCount" in root.session.client && !types.isProxy(root) && !Object.hasOwn(root, "transaction");
+}
+
 /** Destroys the client after a failure. That rolls back, and no statement can follow. */
-async function withClient<Result>(pool: object, use: (client: PgClient) => PromiseLike<Result>): Promise<Result> {
+export async function withClient<Result>(pool: object, use: (client: PgClient) => PromiseLike<Result>): Promise<Result> {
   const client = await (pool as PgPool).connect();
   const ignore = (): void => undefined; // without a listener, a lost connection ends the process; the next query reports it
   client.on("error", ignore);

@@ -1,7 +1,7 @@
 /** A worker's use of its pool. Its own statements run at READ COMMITTED, and have a deadline. */
 
 import { setTimeout as sleep } from "node:timers/promises";
-import { type Begin, runAlone, runGuarded } from "./guard.js";
+import { type Begin, type PgClient, runAlone, runAloneOn, runGuarded, withClient } from "./guard.js";
 import { Loan, LOAN_MARK } from "./loan.js";
 import type { Pace } from "./pace.js";
 import { evaluate, type Handle } from "./transactions.js";
@@ -20,6 +20,9 @@ const CANCELLED_GRACE_MILLIS = 1000;
 export class Overdue extends Error {
   override readonly name = "Overdue";
 }
+
+/** `WorkerDatabase.evaluate` on a borrowed client. */
+export type Evaluate = (expression: string, values: unknown[]) => Promise<string>;
 
 interface CallOptions {
   /** The statement is repeated soon in any case, so a shorter deadline loses little. */
@@ -46,25 +49,25 @@ export class WorkerDatabase {
 
   /** Returns an SQL expression's value as text, with "" for null, from a transaction of its own. It may throw `Overdue`. */
   async evaluate(expression: string, values: unknown[], { isPoll, connected }: CallOptions = {}): Promise<string> {
-    const guarded = `${LOAN_MARK} (CASE WHEN pg_catalog.current_setting('transaction_isolation') = 'read committed'
-      THEN '=' || coalesce(${expression}::text, '') ELSE '' END)`;
-    const isShort = isPoll && performance.now() < this.#suspiciousUntil;
-    const setsIsolation = this.#setsIsolation;
+    return this.#atReadCommitted(expression, (guarded, setsIsolation) =>
+      this.#within(isPoll ? this.#pollMillis : CALL_MILLIS, (isOverdue) =>
+        runAlone(this.database, { ambient: this.ambient, setsIsolation }, async (transaction) => {
+          if (isOverdue()) {
+            return ""; // nobody would run the requests that it claims
+          }
+          connected?.();
+          return evaluate(transaction, guarded, values);
+        })));
+  }
 
-    const answer = await this.#within(isShort ? SHORT_CALL_MILLIS : CALL_MILLIS, (isOverdue) =>
-      runAlone(this.database, { ambient: this.ambient, setsIsolation }, async (transaction) => {
-        if (isOverdue()) {
-          return ""; // nobody would run the requests that it claims
-        }
-        connected?.();
-        return evaluate(transaction, guarded, values);
-      }));
+  /** Lends one client of a pool of pg, for the time of a poll and `extraMillis`. A failure destroys the client. */
+  borrow(pool: object, extraMillis: number, use: (client: PgClient, evaluate: Evaluate) => Promise<boolean>): Promise<boolean> {
+    const evaluateOn = (client: PgClient): Evaluate => (expression, values) =>
+      this.#atReadCommitted(expression, (guarded, setsIsolation) =>
+        runAloneOn(client, setsIsolation, (transaction) => evaluate(transaction, guarded, values)));
 
-    if (answer || setsIsolation) {
-      return answer.slice(1);
-    }
-    this.#setsIsolation = true;
-    return this.evaluate(expression, values, { isPoll, connected });
+    return this.#within(this.#pollMillis + extraMillis, (isOverdue) =>
+      withClient(pool, async (client) => !isOverdue() && use(client, evaluateOn(client))));
   }
 
   /**
@@ -96,7 +99,26 @@ export class WorkerDatabase {
     this.#calls.forEach((expire) => expire());
   }
 
-  async #within(millis: number, work: (isOverdue: () => boolean) => Promise<string>): Promise<string> {
+  get #pollMillis(): number {
+    return performance.now() < this.#suspiciousUntil ? SHORT_CALL_MILLIS : CALL_MILLIS;
+  }
+
+  /** `run` evaluates the guarded expression. It is called again, to set the isolation level, if the default is another one. */
+  async #atReadCommitted(expression: string, run: (guarded: string, setsIsolation: boolean) => Promise<string>): Promise<string> {
+    const guarded = `${LOAN_MARK} (CASE WHEN pg_catalog.current_setting('transaction_isolation') = 'read committed'
+      THEN '=' || coalesce(${expression}::text, '') ELSE '' END)`;
+    const setsIsolation = this.#setsIsolation;
+
+    const answer = await run(guarded, setsIsolation);
+    if (answer || setsIsolation) {
+      return answer.slice(1);
+    }
+
+    this.#setsIsolation = true;
+    return this.#atReadCommitted(expression, run);
+  }
+
+  async #within<Result>(millis: number, work: (isOverdue: () => boolean) => Promise<Result>): Promise<Result> {
     if (this.#isClosed) {
       throw new Overdue("the worker has stopped");
     }
@@ -108,7 +130,7 @@ export class WorkerDatabase {
     const expire = (): void => {
       isOverdue = true;
       const isSilent = loan.discard();
-      if (isSilent && millis === CALL_MILLIS) {
+      if (isSilent && millis >= CALL_MILLIS) {
         this.#suspiciousUntil = performance.now() + SUSPICION_MILLIS;
       }
       reject(new Overdue(`${isSilent ? "the database did not answer" : "no connection was available"} in time`));

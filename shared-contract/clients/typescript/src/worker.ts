@@ -6,12 +6,14 @@ import { ambientTransactions, defaultTransactionalDataSource } from "./ambient.j
 import { Reject, RetryLater } from "./decisions.js";
 import { attempt, Failure, subjectOf } from "./failure.js";
 import { nextTurn } from "./fence.js";
+import { isPlainDrizzleOnPool } from "./guard.js";
 import type { CheckOptions } from "./handler-check.js";
 import { AlreadyInTransaction } from "./handler-errors.js";
 import { setupHint } from "./hints.js";
 import { Pace } from "./pace.js";
 import { type Applier, type Claim, Request, WITHDRAWN } from "./request.js";
 import { has } from "./transactions.js";
+import { Waker } from "./waking.js";
 import { Overdue, WorkerDatabase } from "./worker-database.js";
 
 /** The options of `Inbox.run`. */
@@ -40,6 +42,7 @@ const REJECT = "countersign.reject_request($1::text::uuid, $2::text)";
 const REPORT = "countersign.report_failure($1::text::uuid, $2::text::boolean, $3::text, $4::text)";
 const RELEASE = "countersign.release_request($1::text::uuid)";
 const CHECK = "countersign.check_worker($1::text, string_to_array($2::text, ','))";
+const NO_REQUESTS = "[]";
 const NO_SCHEMA: unknown[] = ["3F000", "42883"];
 
 const [SHORTEST_SLEEP_MILLIS, LONGEST_SLEEP_MILLIS, LONGEST_BACKOFF_MILLIS, IDLE_AFTER_MILLIS] = [1, 100, 2000, 1000];
@@ -60,6 +63,7 @@ export class Worker {
   readonly #names: string[];
   readonly #pace: Pace;
   #database!: WorkerDatabase;
+  #waker: Waker | undefined;
   #wake = (): void => undefined;
 
   #activeAt = performance.now();
@@ -105,6 +109,10 @@ export class Worker {
     const onError = (error: unknown): void => this.#log(`lost an idle connection: ${String(error)}`);
     const onConnect = (client: EventEmitter): unknown => client.on("error", () => undefined); // the next query reports it
     pool?.on("error", onError).on("connect", onConnect);
+
+    if (pool && (pool === this.root || isPlainDrizzleOnPool(this.root))) {
+      this.#waker = new Waker(this.subscription, pool, this.#database);
+    }
     const ticker = setInterval(() => this.#tick(), LONGEST_SLEEP_MILLIS);
 
     try {
@@ -126,6 +134,7 @@ export class Worker {
     this.#pace.tick();
     if (this.options.signal?.aborted) {
       this.#beginStop();
+      this.#waker?.interrupt();
     }
 
     const now = performance.now();
@@ -179,13 +188,16 @@ export class Worker {
     const { promise: woken, resolve: wake } = Promise.withResolvers<void>();
     this.#wake = wake;
 
-    await this.#claim();
+    const answer = await this.#claim();
     const isIdle = this.#pace.isIdle && performance.now() - this.#activeAt > IDLE_AFTER_MILLIS;
     if (isIdle) {
       this.#pace.reset();
     }
     if (performance.now() > this.#checkAt && (isIdle || !this.#hasChecked)) {
       await this.#checkNames();
+    }
+    if (answer === NO_REQUESTS && await this.#awaitOffer()) {
+      return;
     }
 
     const timer = setTimeout(wake, Math.min(Math.max((performance.now() - this.#activeAt) / 4, SHORTEST_SLEEP_MILLIS), LONGEST_SLEEP_MILLIS));
@@ -194,17 +206,43 @@ export class Worker {
     await nextTurn(); // the requests that end in this turn share one claim
   }
 
-  async #claim(): Promise<void> {
+  async #claim(): Promise<string | undefined> {
     let claimedAt = 0;
     const most = Math.min(this.#pace.room(), this.#concurrency - this.#slots.size);
-    const answer = most > 0 && await this.#ask(CLAIM, [...this.#names, most, "{}", this.#id], () => (claimedAt = performance.now()));
+    const answer = most > 0 ? await this.#ask(CLAIM, [...this.#names, most, "{}", this.#id], () => (claimedAt = performance.now())) : undefined;
 
-    if (answer === "[]") {
-      this.#failures = 0;
-    } else if (answer) {
-      const timing = { claimedAt, failures: this.#failures };
-      (JSON.parse(answer) as Claim[]).forEach((claim) => this.#start(new Request(claim, timing, this.consumer, this.#pace)));
+    if (answer) {
+      this.#endClaim(answer, claimedAt);
     }
+    return answer;
+  }
+
+  /** Returns false if the worker must sleep before its next claim, because it could not wait. */
+  async #awaitOffer(): Promise<boolean> {
+    if (!this.#waker || this.#slots.size > 0 || this.options.signal?.aborted) {
+      return false;
+    }
+
+    try {
+      return await this.#waker.claimOrWait(async (evaluate) => {
+        const claimedAt = performance.now();
+        const answer = await evaluate(CLAIM, [...this.#names, 1, "{}", this.#id]);
+        this.#endClaim(answer, claimedAt);
+        return answer !== NO_REQUESTS;
+      });
+    } catch (error) {
+      this.#tolerate(new Failure(error));
+      return false;
+    }
+  }
+
+  #endClaim(answer: string, claimedAt: number): void {
+    if (answer === NO_REQUESTS) {
+      this.#failures = 0;
+    }
+
+    const timing = { claimedAt, failures: this.#failures };
+    (JSON.parse(answer) as Claim[]).forEach((claim) => this.#start(new Request(claim, timing, this.consumer, this.#pace)));
   }
 
   async #checkNames(): Promise<void> {

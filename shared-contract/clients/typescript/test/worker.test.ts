@@ -18,7 +18,7 @@ testWorker("a pool of pg with one connection", database, (connectionString) => {
 });
 
 test("a worker survives the loss of an idle connection", async (t) => {
-  const pool = new pg.Pool({ connectionString: database.url, application_name: "idle" });
+  const pool = new pg.Pool({ connectionString: database.url, application_name: "idle", max: 1 }); // so the worker polls
   const [stop, warnings] = [new AbortController(), [] as string[]];
   const result = inbox.run(pool, handlers, { signal: stop.signal, logger: { warn: (message) => warnings.push(message) } });
   t.after(() => {

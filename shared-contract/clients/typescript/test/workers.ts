@@ -31,7 +31,8 @@ export function offerRequest(
   return column(`INSERT INTO countersign.inbox_request
       (consumer_id, effect_generation, tenant_scope, event_id, contract_id, envelope_sha256, headers, body, time_limit, expires_at)
     VALUES ('billing', 0, 'system', '${eventId}', '${contract}', sha256(''), '{"countersign-attempt": "2"}',
-      convert_to(${body}, 'UTF8'), '${seconds} s', now() + '1 h')`);
+      convert_to(${body}, 'UTF8'), '${seconds} s', now() + '1 h')
+    RETURNING pg_notify(countersign.request_channel(consumer_id), '')`);
 }
 
 export function testWorker(name: string, { url, column }: Database, connect: (url: string) => Connection): void {

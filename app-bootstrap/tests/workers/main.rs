@@ -16,6 +16,7 @@ mod setup;
 mod shop;
 mod sizing;
 mod stopping;
+mod waking;
 
 /// One test for each row, which runs it with the kinds of connection that `$kinds` selects.
 macro_rules! rows {
@@ -76,6 +77,7 @@ macro_rules! library_rows {
             observing::logs_what_failed,
         );
         rows!($language, first_kind:
+            waking::is_quiet_while_idle_and_is_woken_by_an_offer,
             receiving::answers_a_subscriptions_webhooks,
             receiving::refuses_a_record_that_is_older_than_its_receipts,
             receiving::runs_a_tests_events_without_serve,

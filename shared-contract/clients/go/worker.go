@@ -39,8 +39,9 @@ type worker[Tx any] struct {
 	lender   lender[Tx]
 	stop     stopStages
 	waiting  chan slot[Tx]
-	// The number of further requests that the concurrency allows.
-	room atomic.Int64
+	// The most requests at once, and the number of further ones that this allows.
+	concurrency int64
+	room        atomic.Int64
 	// The number of slots that have a request.
 	busy atomic.Int64
 	// The number of requests that were given back since a handler last started.
@@ -60,6 +61,8 @@ type worker[Tx any] struct {
 	// The last two are zero unless the schema was missing.
 	activeAt, checkAt, schemaDeadline, publishedBy time.Time
 	hasChecked                                     bool
+	// The worker does not wait for notifications: it cannot receive them, or would keep the pool's only connection.
+	mustPoll bool
 }
 
 // slot has a connection, or the reason for having none. Without either, it is closed.
@@ -84,20 +87,22 @@ func runWorker[Tx any](
 	concurrency := cmp.Or(options.Concurrency, defaultConcurrency)
 	contracts := cmp.Or(strings.Join(handlers.contracts(), ","), "*")
 	w := &worker[Tx]{
-		inbox:      inbox,
-		arguments:  fmt.Sprintf("%s, string_to_array(%s, ',')", literal(inbox.Consumer), literal(contracts)),
-		id:         "NULL",
-		handlers:   handlers,
-		handler:    handler,
-		lender:     lender[Tx]{pool: pool},
-		waiting:    make(chan slot[Tx], min(concurrency, cmp.Or(connections, concurrency))),
-		recording:  make(chan struct{}, mostRecordingCalls),
-		freed:      make(chan struct{}, 1),
-		unverified: handlers,
-		activeAt:   time.Now(),
-		checkAt:    time.Now().Add(firstCheck),
+		inbox:       inbox,
+		arguments:   fmt.Sprintf("%s, string_to_array(%s, ',')", literal(inbox.Consumer), literal(contracts)),
+		id:          "NULL",
+		handlers:    handlers,
+		handler:     handler,
+		lender:      lender[Tx]{pool: pool},
+		waiting:     make(chan slot[Tx], min(concurrency, cmp.Or(connections, concurrency))),
+		recording:   make(chan struct{}, mostRecordingCalls),
+		freed:       make(chan struct{}, 1),
+		unverified:  handlers,
+		activeAt:    time.Now(),
+		concurrency: int64(concurrency),
+		mustPoll:    connections == 1,
+		checkAt:     time.Now().Add(firstCheck),
 	}
-	w.room.Store(int64(concurrency))
+	w.room.Store(w.concurrency)
 	return w.run(ctx, cmp.Or(options.StopTimeout, defaultStopTimeout))
 }
 
@@ -149,8 +154,8 @@ func (w *worker[Tx]) poll(ctx context.Context) error {
 				continue
 			}
 
-			isFull, err := w.fill(ctx, first)
-			if pause, err = w.pauseAfter(ctx, isFull, err); err != nil {
+			isDue, err := w.fill(ctx, first)
+			if pause, err = w.pauseAfter(ctx, isDue, err); err != nil {
 				return err
 			}
 		}
@@ -164,7 +169,8 @@ func (w *worker[Tx]) enqueue(ctx context.Context) {
 	w.waiting <- slot[Tx]{loan, err}
 }
 
-// fill claims requests for the first slot and for the others that wait. It reports whether each got one.
+// fill claims requests for the first slot and for the others that wait. It reports whether the next claim is due at
+// once: each slot got a request, or the worker has waited for an offer.
 func (w *worker[Tx]) fill(ctx context.Context, first slot[Tx]) (bool, error) {
 	if first.err != nil {
 		w.open--
@@ -181,6 +187,12 @@ func (w *worker[Tx]) fill(ctx context.Context, first slot[Tx]) (bool, error) {
 	}
 
 	requests, err := w.claim(ctx, first.loan, min(len(loans), int(w.room.Load())))
+	hasWaited := false
+	if err == nil && len(requests) == 0 && w.mayWait() {
+		requests, err = w.claimOrWait(ctx, first.loan)
+		hasWaited = !w.mustPoll
+	}
+
 	for index, request := range requests {
 		w.busy.Add(1)
 		w.room.Add(-1)
@@ -192,7 +204,7 @@ func (w *worker[Tx]) fill(ctx context.Context, first slot[Tx]) (bool, error) {
 		unused.release()
 		w.open--
 	}
-	return len(requests) == len(loans), err
+	return hasWaited || len(requests) == len(loans), err
 }
 
 // serve takes a slot's request to its outcome.
@@ -257,10 +269,10 @@ func (w *worker[Tx]) check(ctx context.Context, loan *loan[Tx]) error {
 }
 
 // pauseAfter returns the time until the next poll. It returns a claim's error only if no retry can fix it.
-func (w *worker[Tx]) pauseAfter(ctx context.Context, isFull bool, err error) (time.Duration, error) {
+func (w *worker[Tx]) pauseAfter(ctx context.Context, isDue bool, err error) (time.Duration, error) {
 	if err == nil {
 		w.backoff, w.schemaDeadline = 0, time.Time{}
-		if isFull {
+		if isDue {
 			return 0, nil
 		}
 		return min(max(time.Since(w.activeAt)/4, time.Millisecond), 100*time.Millisecond), nil

@@ -82,6 +82,10 @@ BEGIN
                       AND tenant_scope = CASE tenant WHEN 'system' THEN '' ELSE tenant END);
 END $$;
 
+-- Returns the channel on which a subscription's idle workers are notified of an offer. It needs no quotes.
+CREATE OR REPLACE FUNCTION request_channel(consumer text) RETURNS text LANGUAGE sql IMMUTABLE
+RETURN 'countersign_' || to_hex(hashtext(consumer COLLATE "C"));
+
 -- The signature of 0.2.0, which would make calls ambiguous.
 DROP FUNCTION IF EXISTS offer_requests(text, bigint, text, interval, text[], text[], text[], bytea[], bytea[], text[],
                                        bytea[]);
@@ -125,6 +129,12 @@ BEGIN
         END IF;
         tokens := array_append(tokens, offered);
     END LOOP;
+
+    -- A frozen listener keeps the server's queue of notifications from being trimmed, and a full one would fail this
+    -- transaction. Workers find the offers without a notification too.
+    IF pg_notification_queue_usage() < 0.01 THEN
+        PERFORM pg_notify(request_channel(consumer), '');
+    END IF;
     RETURN tokens;
 END $$;
 

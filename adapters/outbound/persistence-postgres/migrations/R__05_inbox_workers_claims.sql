@@ -3,7 +3,8 @@
 --
 -- Entry points, and their callers:
 -- - `claim_requests` and `fail_request`: a worker in plain SQL.
--- - `take_requests`, `read_request`, `release_request`, `report_failure` and `check_worker`: the client libraries.
+-- - `take_requests`, `listen_for_requests`, `read_request`, `release_request`, `report_failure` and `check_worker`: the
+--   client libraries.
 -- - `complete_request`, `postpone_request` and `reject_request`: both.
 -- - `start_request` and `finish_request`: both, in the handler's transaction.
 --
@@ -112,6 +113,24 @@ BEGIN
                                <= result_bytes / cardinality(tokens)) AS size (fits)
          WHERE r.token = ANY (tokens) ORDER BY r.offered_at;
     END IF;
+END $$;
+
+-- Makes this session listen for a subscription's offers, and returns the channel. `backend` is the process id that the
+-- driver was told when it connected. A pooler reports another one and would hand the session to other clients, so the
+-- result is then null, and the worker must poll.
+--
+-- The worker must claim once more before it waits, because an offer may precede the commit of this call. It must run
+-- UNLISTEN before it uses the connection for a handler or returns it to its pool.
+CREATE OR REPLACE FUNCTION listen_for_requests(subscription text, backend bigint) RETURNS text
+    LANGUAGE plpgsql SECURITY DEFINER SET search_path FROM CURRENT
+AS $$
+BEGIN
+    IF backend IS DISTINCT FROM pg_backend_pid() THEN
+        RETURN NULL;
+    END IF;
+
+    EXECUTE 'LISTEN ' || request_channel(subscription);
+    RETURN request_channel(subscription);
 END $$;
 
 -- Returns a claimed request's headers and body, or no row if it has been withdrawn. It locks no row.

@@ -228,7 +228,7 @@ GRANT EXECUTE ON FUNCTION note_incident, save_initial_ends, change_group_prefix,
 GRANT EXECUTE ON FUNCTION save_delivery_counts TO countersign_consumer;
 GRANT EXECUTE ON FUNCTION offer_requests, collect_requests, is_request_claimed, claim_requests, take_requests,
     read_request, start_request, finish_request, fail_request, release_request, report_failure, check_worker,
-    complete_request, postpone_request, reject_request, note_rejection, next_test_event
+    complete_request, postpone_request, reject_request, note_rejection, next_test_event, listen_for_requests
    TO countersign_consumer;
 GRANT SELECT ON inbox_delivery_count TO countersign_reader, countersign_operator;
 GRANT EXECUTE ON FUNCTION set_subscription_pause, hold_record, skip_record TO countersign_operator;

@@ -183,6 +183,18 @@ var workerCases = map[string]func(workerTest){
 		equal(w.T, w.rows("total", "effects"), "{7,8}")
 		equal(w.T, w.rows("event_id || ':' || is_claimed", "countersign.inbox_request"), "{other:false}")
 	},
+	"gives a handler no connection that still listens": func(w workerTest) {
+		w.start(2, func(exec func(string) error, event countersign.TypedEvent[Placed]) error {
+			return errors.Join(exec("SELECT 1 / (1 - count(*)) FROM pg_listening_channels()"), w.write(exec, event))
+		})
+
+		var ids []string
+		for _, id := range []string{"a", "b", "c"} {
+			w.offer(id, 1, 1, "1 minute")
+			ids = append(ids, id)
+			w.awaitApplied("{" + strings.Join(ids, ",") + "}")
+		}
+	},
 	"reads an event that is too large for its claim": func(w workerTest) {
 		w.offer("a", 1, "7"+strings.Repeat(" ", 100_000), "1 minute")
 		w.start(1, w.write)

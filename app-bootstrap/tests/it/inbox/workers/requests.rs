@@ -235,3 +235,19 @@ async fn operators_and_readers_cannot_read_requests() {
         requests.run("RESET ROLE").await;
     }
 }
+
+#[tokio::test]
+async fn an_offer_notifies_a_worker_on_a_direct_connection_only() {
+    let mut requests = Requests::new().await;
+    let behind_a_pooler = "countersign.listen_for_requests('billing', pg_backend_pid() + 1)";
+    assert_eq!(requests.text(behind_a_pooler).await, Ok(None));
+    assert_eq!(requests.text("SELECT pg_listening_channels()").await, Ok(None));
+
+    let mut worker = sqlx::postgres::PgListener::connect(&requests.app.url).await.unwrap();
+    let listen = "SELECT countersign.listen_for_requests('billing', pg_backend_pid())";
+    let channel: String = sqlx::query_scalar(listen).fetch_one(&mut worker).await.unwrap();
+
+    requests.offer("e-1").await;
+    let notification = tokio::time::timeout(crate::app::LIMIT, worker.recv()).await;
+    assert_eq!(notification.unwrap().unwrap().channel(), channel);
+}

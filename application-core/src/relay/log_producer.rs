@@ -1,8 +1,8 @@
 //! The broker port of destinations whose events go to a log in the outbox's own database.
 //!
 //! Invariant: nothing is written here. The store adds a batch of this producer to the log in the
-//! transaction that settles it (records it as delivered), so a failover cannot undo the one and
-//! keep the other.
+//! transaction that opens and settles it (records it as delivered), so a failover cannot undo the
+//! one and keep the other.
 
 use super::ports::{Batch, PublishResult, RelayBroker, Routes, TopicCheck};
 use crate::relay::ports::BatchOutcome;

@@ -131,10 +131,10 @@ impl<'r> Worker<'r> {
             if !self.stopping {
                 self.fetch().await;
             }
-            let progressed = self.flush().await;
             if self.relay.broker.publishes_on_settle() {
-                self.settle_all().await;
+                self.collect_all().await;
             }
+            let progressed = self.flush().await;
             if self.stopping && self.in_flight.is_empty() {
                 break;
             }
@@ -173,12 +173,11 @@ impl<'r> Worker<'r> {
         }
     }
 
-    /// Awaits the batches in flight and records them, so that the next fetch finds none.
-    async fn settle_all(&mut self) {
+    /// Awaits the batches in flight, so that the write that opens them settles them too.
+    async fn collect_all(&mut self) {
         while let Some(outcome) = self.in_flight.next().await {
             self.collect(outcome);
         }
-        self.flush().await;
     }
 
     /// When the next cycle is due, if the cadence decides that.

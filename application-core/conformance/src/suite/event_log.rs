@@ -57,6 +57,33 @@ pub async fn a_repeated_settlement_is_logged_once(subject: &dyn StoreSubject) {
     assert_eq!(end_offset(subject).await, 1);
 }
 
+/// The relay sends both entries in one write, and repeats it if it did not learn the outcome.
+pub async fn one_write_opens_and_publishes_a_batch_unless_its_fetch_is_stale(
+    subject: &dyn StoreSubject,
+) {
+    let worker = Worker::alone(subject).await;
+    let event = commit_one(subject, Append::order("order-1")).await;
+    let cycle =
+        |batch, fetched| [open(batch, fetched, &[event.position]), settle_into_log(batch, &event)];
+
+    // A lane gets a new revision with each owner.
+    let outdated = worker.read(event.lane).await;
+    worker.leave(&[]).await;
+    let other = Worker::new(subject, 2);
+    other.lease(&[]).await;
+    other.leave(&[]).await;
+    worker.lease(&[]).await;
+    assert_eq!(worker.write(&cycle(1, &outdated)).await[0], WriteOutcome::Stale);
+    assert_eq!(end_offset(subject).await, 0);
+
+    let fetched = worker.read(event.lane).await;
+    for _ in 0..2 {
+        assert_eq!(worker.write(&cycle(2, &fetched)).await, [WriteOutcome::Done; 2]);
+        assert_eq!(entries(subject, 0).await, [(0, event.id.to_string())]);
+    }
+    assert!(worker.read(event.lane).await.events.is_empty());
+}
+
 /// Neither a batch whose opening a failover has undone nor one whose lease has expired is
 /// published, and their event stays pending.
 pub async fn a_late_or_unopened_batch_is_not_logged(subject: &dyn StoreSubject) {

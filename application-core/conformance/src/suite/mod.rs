@@ -310,6 +310,7 @@ macro_rules! event_log {
         $crate::tests! { $run;
             event_log::a_log_gains_a_batch_only_when_it_settles,
             event_log::a_repeated_settlement_is_logged_once,
+            event_log::one_write_opens_and_publishes_a_batch_unless_its_fetch_is_stale,
             event_log::a_late_or_unopened_batch_is_not_logged,
             event_log::lanes_share_their_destinations_log_in_settlement_order,
             event_log::a_read_obeys_its_limits_and_always_advances,

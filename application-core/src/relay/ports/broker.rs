@@ -29,9 +29,9 @@ pub trait RelayBroker: Send + Sync {
     /// failed, this batch MUST end as [`BatchOutcome::Short`] with nothing sent.
     fn publish(&self, batch: Batch) -> BoxFuture<'static, PublishResult>;
 
-    /// Whether the store publishes a batch when it settles it. The relay then settles each batch
-    /// before it fetches the next, which could otherwise overtake one that a failover has undone.
-    /// Such a broker MUST answer without waiting.
+    /// Whether the store publishes a batch when it settles it. The relay then opens and settles
+    /// each batch in one write, before it fetches the next, which could otherwise overtake one that
+    /// a failover has undone. Such a broker MUST send nothing, and answer without waiting.
     fn publishes_on_settle(&self) -> bool;
 
     /// Checks that some broker is connected and accepts this process's credentials. While none

@@ -10,7 +10,7 @@
 //!
 //! Invariant: nothing is sent here. Each decision is queued, and stored before it takes effect.
 
-use super::write::{FollowUp, Prepared};
+use super::write::{Commit, FollowUp, Prepared};
 use super::{FailedEvent, Observation, RENEWALS_PER_LEASE, Worker};
 use crate::relay::check::{unknown_contract, validate};
 use crate::relay::id::{BatchId, LaneId};
@@ -258,7 +258,8 @@ impl Worker<'_> {
         }
     }
 
-    /// Queues the write that opens a batch. The batch is sent once that has committed.
+    /// Queues the write that opens a batch. The batch is sent once that has committed, unless
+    /// only its settlement publishes it.
     fn queue_open(&mut self, id: LaneId, prepared: Prepared) {
         let entry = LaneWrite::Open {
             batch_id: prepared.id.0,
@@ -266,7 +267,12 @@ impl Worker<'_> {
             revision: prepared.revision,
             positions: prepared.events.iter().map(|event| event.position).collect(),
         };
-        self.queue(entry, FollowUp::Send(prepared));
+        if self.relay.broker.publishes_on_settle() {
+            self.queue(entry, FollowUp::None);
+            self.send(id, prepared, Commit::Confirmed, self.now());
+        } else {
+            self.queue(entry, FollowUp::Send(prepared));
+        }
     }
 
     /// Refreshes the contracts at most once per cycle.

@@ -54,7 +54,7 @@ pub(super) struct Prepared {
 
 /// How the store's answers were obtained.
 #[derive(Clone, Copy, PartialEq, Eq)]
-enum Commit {
+pub(super) enum Commit {
     Confirmed,
     /// An attempt had an unknown outcome, so the entries may have committed some time before the
     /// answer.
@@ -72,16 +72,27 @@ impl Worker<'_> {
         let mut commit = Commit::Confirmed;
         let answers = self.write_until_answered(&entries, &mut commit).await;
 
+        // A log's batch is opened and settled in one write. If its opening is stale, the store keeps
+        // the settlement only as history, and the events stay pending.
+        let stale_batches: Vec<_> = (entries.iter().zip(&answers))
+            .filter_map(|pair| match pair {
+                (LaneWrite::Open { batch_id, .. }, WriteOutcome::Stale) => Some(*batch_id),
+                _ => None,
+            })
+            .collect();
+
         let mut progressed = false;
         let now = self.now();
         for ((entry, follow_up), written) in entries.into_iter().zip(follow_ups).zip(answers) {
             let id = LaneId(entry.lane());
+            let is_first_of_two =
+                matches!((&entry, &follow_up), (LaneWrite::Open { .. }, FollowUp::None));
             if let Some(lane) = self.lanes.get_mut(&id) {
                 lane.writes_answered();
                 if matches!(entry, LaneWrite::Trouble { .. }) {
                     lane.on(LaneEvent::FailureWritten);
                 }
-                if written == WriteOutcome::Fenced {
+                if written == WriteOutcome::Fenced && !is_first_of_two {
                     lane.on(LaneEvent::LeaseLost);
                     // Renew the lease at once, to learn which lanes the worker still has.
                     self.renew_at = None;
@@ -92,8 +103,9 @@ impl Worker<'_> {
             // The first attempt may have opened the batch, which must then be settled.
             let maybe_open = commit == Commit::Repeated
                 && written == WriteOutcome::Fenced
-                && matches!(entry, LaneWrite::Open { .. });
-            if written != WriteOutcome::Done && !maybe_open {
+                && matches!(follow_up, FollowUp::Send(_));
+            let is_void = matches!(&entry, LaneWrite::Settle { batch_id, .. } if stale_batches.contains(batch_id));
+            if is_void || (written != WriteOutcome::Done && !maybe_open) {
                 continue;
             }
 
@@ -181,7 +193,7 @@ impl Worker<'_> {
     }
 
     /// Registers an opened batch as in flight, and passes it to the broker.
-    fn send(
+    pub(super) fn send(
         &mut self,
         id: LaneId,
         prepared: Prepared,

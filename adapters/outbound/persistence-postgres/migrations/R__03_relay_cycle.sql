@@ -18,9 +18,10 @@
 SET LOCAL search_path = countersign, pg_temp;
 
 -- Returns whether any event is pending. It forces an index scan, because a partition that is vacuumed but never
--- truncated keeps its empty pages.
+-- truncated keeps its empty pages. A wait for a lock ends before the relay's statement timeout, so that it has its own
+-- SQLSTATE.
 CREATE OR REPLACE FUNCTION any_pending() RETURNS boolean
-    LANGUAGE plpgsql STABLE SET enable_seqscan = off SET enable_bitmapscan = off
+    LANGUAGE plpgsql STABLE SET enable_seqscan = off SET enable_bitmapscan = off SET lock_timeout = '8s'
 AS $$
 BEGIN
     RETURN EXISTS (SELECT FROM countersign.outbox_waiting);

@@ -241,7 +241,8 @@ impl PostgresStore {
     /// Runs `statements` as a transaction of one round trip. They must be safe to repeat, and
     /// return rows only if they find work. The rows are in text format.
     pub(crate) async fn poll(&self, statements: &str) -> Result<Vec<PgRow>, StoreError> {
-        self.poll_with(&self.settings(self.deadline), statements).await
+        let settings = format!("{}; {}", limits(self.deadline), self.planner_settings);
+        self.poll_with(&settings, statements).await
     }
 
     /// Like [`Self::poll`], without the planner settings, for a read by key or a function that has
@@ -261,11 +262,13 @@ impl PostgresStore {
         }
     }
 
-    /// Whether an event may be pending. This is cheaper than an empty fetch. The timeouts are in
-    /// the same message, so that a pooler cannot separate them from the query.
+    /// Whether an event may be pending. This is cheaper than an empty fetch. The timeout is in the
+    /// same message, so that a pooler cannot separate it from the query.
     pub(crate) async fn any_pending(&self) -> Result<bool, StoreError> {
-        let limits = limits(self.deadline);
-        let probe = format!("{limits}; SELECT WHERE countersign.any_pending()");
+        let limit = server_timeout_millis(self.deadline);
+        let probe = format!(
+            "SET LOCAL statement_timeout = {limit}; SELECT WHERE countersign.any_pending()"
+        );
         match self.pool.probe(probe).await {
             Ok(found) => Ok(found),
             // The fetch that follows retries by itself.

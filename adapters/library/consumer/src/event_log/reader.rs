@@ -48,6 +48,7 @@ impl Reader<'_> {
         let drained = Arc::new(Notify::new());
         let on_room = Arc::clone(&drained);
         self.shared.prefetcher.set(move || on_room.notify_one());
+        let _reading = self.logs.watch.start_reading(self.destination);
 
         loop {
             self.record_progress(next);

@@ -215,8 +215,7 @@ impl Pool {
     /// Runs and commits `statements` in one message, with the checks of [`Self::begin`]. They must
     /// return rows only if they find work.
     pub(crate) async fn poll(&self, settings: &str, statements: &str) -> Result<Vec<PgRow>, Fault> {
-        let all = format!("{statements}; COMMIT");
-        let (tx, rows) = self.start(Purpose::Poll, self.deadline, settings, &all).await?;
+        let (tx, rows) = self.start(Purpose::Poll, self.deadline, settings, statements).await?;
         tx.release();
         if let Some(turns) = &self.turns {
             // A poll counts as load only if it has found work.
@@ -461,10 +460,19 @@ async fn begin(
     let reuses = tx.reuses_statements();
     let reset = if prepares && !reuses { RESET } else { "" };
     let isolation = if is_own { "ISOLATION LEVEL READ COMMITTED" } else { "" };
-    let sql = format!(
-        "{reset}BEGIN {isolation} READ WRITE; {settings}; \
-         SELECT current_setting('default_transaction_read_only') = 'on' AS read_only, {catalog} AS in_catalog, {BACKEND}; {first}"
-    );
+    // The statements of one message are a transaction, which commits after the last.
+    let start = if prepares { "BEGIN" } else { "SET TRANSACTION" };
+    // READ WRITE alone rules out a standby, so a poll reads the server's settings only if they can
+    // change something.
+    let inspects = prepares || check_catalog || hosts.rejects_read_only;
+    let inspection = if inspects {
+        format!(
+            "SELECT current_setting('default_transaction_read_only') = 'on' AS read_only, {catalog} AS in_catalog, {BACKEND};"
+        )
+    } else {
+        String::new()
+    };
+    let sql = format!("{reset}{start} {isolation} READ WRITE; {settings}; {inspection} {first}");
 
     // A new connection may reach the primary even at the same address, through DNS or a load
     // balancer.
@@ -477,6 +485,10 @@ async fn begin(
             _ => Fault::of_begin(error),
         }
     })?;
+    if !inspects {
+        return Ok((false, rows));
+    }
+
     let mut rows = rows.into_iter();
     let row = rows.next().ok_or(sqlx::Error::RowNotFound)?;
     let read_only: bool = Columns(&row).get("read_only")?;

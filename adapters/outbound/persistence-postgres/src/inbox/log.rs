@@ -103,7 +103,11 @@ impl EventLog for PostgresStore {
                 .bind(i64::try_from(limit.bytes).unwrap_or(i64::MAX))
         };
         let topic: Arc<str> = LogTopic { destination }.to_string().into();
-        let entries = self.run_query(read).await?.each(|row| entry(&topic, row))?;
+        let entries = self
+            .without_planner_settings()
+            .run_query(read)
+            .await?
+            .each(|row| entry(&topic, row))?;
 
         let next = entries.last().map_or(first, |(offset, _)| offset + 1);
         let records = entries.into_iter().filter_map(|(_, record)| record).collect();

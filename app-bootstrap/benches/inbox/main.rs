@@ -1,11 +1,13 @@
 //! Webhook delivery through `countersign serve`, to a receiver that takes 200 ms, from a topic of
 //! three partitions. `cargo xtask bench inbox` runs it together with the benchmark of Rust
 //! handlers. `--https`, `--brokers` or `--workers` runs only the cases of that module.
+//! `--workers --live` leaves out the backlogs.
 #![forbid(unsafe_code)]
 #![expect(clippy::unwrap_used, reason = "a benchmark that cannot continue ends here")]
 
 mod brokers;
 mod https;
+mod live_workers;
 mod workers;
 
 use app::{TestApp, eventually};
@@ -50,7 +52,10 @@ async fn main() {
 
     match ["--workers", "--https", "--brokers"].into_iter().find(|part| has(part)) {
         Some("--workers") => {
-            workers::measure(&mut report, turns).await;
+            live_workers::measure(&mut report, turns).await;
+            if !has("--live") {
+                workers::measure(&mut report, turns).await;
+            }
             return report.write("workers");
         }
         Some("--https") => https::measure(&mut report, https_events).await,

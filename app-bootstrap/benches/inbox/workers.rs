@@ -14,7 +14,7 @@ use testkit::wait::pass;
 use tokio::process::{Child, Command};
 
 /// The number of events that each side handles at once.
-const SLOTS: usize = 8;
+pub(crate) const SLOTS: usize = 8;
 const DRAIN_LIMIT: Duration = Duration::from_mins(10);
 const IDLE_TIME: Duration = Duration::from_secs(20);
 
@@ -34,7 +34,7 @@ struct Drained {
 }
 
 /// The Go program that runs both sides.
-struct Program(PathBuf);
+pub(crate) struct Program(pub(crate) PathBuf);
 
 pub(crate) async fn measure(report: &mut Report, turns: usize) {
     let program = Program::build().await;
@@ -68,7 +68,7 @@ fn report_medians(report: &mut Report, name: &str, turns: &[Drained]) -> f64 {
 }
 
 impl Program {
-    async fn build() -> Self {
+    pub(crate) async fn build() -> Self {
         let binary = Path::new(env!("CARGO_TARGET_TMPDIR")).join("river");
         let mut build = Command::new("go");
         build.current_dir(Path::new(env!("CARGO_MANIFEST_DIR")).join("benches/inbox/river"));
@@ -78,7 +78,7 @@ impl Program {
     }
 
     /// `number` is the count of jobs in the mode `enqueue`, and the count of slots in the others.
-    fn start(&self, mode: &str, app: &TestApp, number: usize) -> Child {
+    pub(crate) fn start(&self, mode: &str, app: &TestApp, number: usize) -> Child {
         let mut command = Command::new(&self.0);
         command.args([mode, &app.url, &number.to_string()]).kill_on_drop(true).spawn().unwrap()
     }
@@ -92,10 +92,7 @@ impl Drain {
         await_row_count(&app, "outbox_waiting", 0).await;
         relay.stop().await;
 
-        let subscription = "[subscriptions.bench]\ndestination = 'shop-events'\n\
-                            contracts = ['shop.order.placed']\ndelivery = 'worker'\n\
-                            [destinations.shop-events]";
-        app.edit("[destinations.shop-events]", subscription);
+        subscribe(&app);
         self.time(&app, || (app.serve(), program.start("worker", &app, SLOTS))).await
     }
 
@@ -141,6 +138,14 @@ impl Drain {
             database_micros_per_event: (cpu_after - cpu_before) * 1e6 / (last - first),
         }
     }
+}
+
+/// Adds the subscription whose events the Go worker takes.
+pub(crate) fn subscribe(app: &TestApp) {
+    let subscription = "[subscriptions.bench]\ndestination = 'shop-events'\n\
+                        contracts = ['shop.order.placed']\ndelivery = 'worker'\n\
+                        [destinations.shop-events]";
+    app.edit("[destinations.shop-events]", subscription);
 }
 
 async fn with_log() -> TestApp {

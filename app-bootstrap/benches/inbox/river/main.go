@@ -1,7 +1,11 @@
 // Runs one side of the workers' benchmark until it is killed. Each handler inserts a row into the table "effect" in the
 // transaction that completes its event or job.
 //
-// Usage: river worker|river DATABASE_URL SLOTS, or river enqueue DATABASE_URL JOBS
+// Usage:
+//
+//	river worker|river|river-defaults DATABASE_URL SLOTS
+//	river produce-worker|produce-river|produce-river-defaults DATABASE_URL INTERVAL_MILLISECONDS
+//	river enqueue DATABASE_URL JOBS
 package main
 
 import (
@@ -21,7 +25,11 @@ import (
 	"github.com/riverqueue/river/rivermigrate"
 )
 
-const insertEffect = "INSERT INTO effect (event) VALUES ($1)"
+const (
+	insertEffect = "INSERT INTO effect (event) VALUES ($1)"
+	// River's default of 100 ms limits the rate to ten jobs a second for each slot.
+	tunedCooldown = time.Millisecond
+)
 
 type order struct {
 	Customer string   `json:"customer"`
@@ -58,7 +66,15 @@ func run(ctx context.Context, mode, url, number string) error {
 	case "enqueue":
 		return enqueue(ctx, pool, count)
 	case "river":
-		return runRiver(ctx, pool, count)
+		return runRiver(ctx, pool, count, tunedCooldown)
+	case "river-defaults":
+		return runRiver(ctx, pool, count, river.FetchCooldownDefault)
+	case "produce-worker":
+		return produceEvents(ctx, pool, count)
+	case "produce-river":
+		return produceJobs(ctx, pool, count, tunedCooldown)
+	case "produce-river-defaults":
+		return produceJobs(ctx, pool, count, river.FetchCooldownDefault)
 	}
 	return fmt.Errorf("unknown mode %q", mode)
 }
@@ -76,7 +92,7 @@ func enqueue(ctx context.Context, pool *pgxpool.Pool, jobs int) error {
 	if err != nil {
 		return err
 	}
-	if _, err := migrator.Migrate(ctx, rivermigrate.DirectionUp, nil); err != nil {
+	if _, err := migrator.Migrate(ctx, rivermigrate.DirectionUp, nil); err != nil || jobs == 0 {
 		return err
 	}
 
@@ -92,7 +108,7 @@ func enqueue(ctx context.Context, pool *pgxpool.Pool, jobs int) error {
 	return err
 }
 
-func runRiver(ctx context.Context, pool *pgxpool.Pool, slots int) error {
+func runRiver(ctx context.Context, pool *pgxpool.Pool, slots int, cooldown time.Duration) error {
 	workers := river.NewWorkers()
 	river.AddWorker(workers, river.WorkFunc(func(ctx context.Context, job *river.Job[order]) error {
 		return pgx.BeginFunc(ctx, pool, func(tx pgx.Tx) error {
@@ -105,8 +121,7 @@ func runRiver(ctx context.Context, pool *pgxpool.Pool, slots int) error {
 	}))
 
 	client, err := river.NewClient(riverpgxv5.New(pool), &river.Config{
-		// The default of 100 ms would limit the rate to ten jobs a second for each slot.
-		FetchCooldown: time.Millisecond,
+		FetchCooldown: cooldown,
 		Queues:        map[string]river.QueueConfig{river.QueueDefault: {MaxWorkers: slots}},
 		Workers:       workers,
 	})

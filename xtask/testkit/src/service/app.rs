@@ -58,6 +58,8 @@ pub struct TestApp {
     pub url: String,
     pub brokers: String,
     pub topic: String,
+    /// Runs the commands in place of this build's binary.
+    pub binary: Option<PathBuf>,
     cleanup: Cleanup,
 }
 
@@ -85,6 +87,7 @@ impl TestApp {
             url: postgres::url(server, &name),
             cleanup: Cleanup::new(server, &name),
             topic: name,
+            binary: None,
             brokers,
         };
         app.create_topic(&app.topic, PARTITIONS).await;
@@ -133,6 +136,7 @@ impl TestApp {
             url: postgres::url(&postgres::server(), &name),
             cleanup: Cleanup::new(&postgres::server(), &name),
             topic: name,
+            binary: None,
             brokers: String::new(),
         };
         app.run(&["init", "."]);
@@ -198,7 +202,7 @@ impl TestApp {
     }
 
     pub fn command(&self, arguments: &[&str]) -> Command {
-        let mut command = Command::new(crate::binary());
+        let mut command = Command::new(self.binary.clone().unwrap_or_else(crate::binary));
         command.current_dir(self.path()).env("DATABASE_URL", &self.url).args(arguments);
         command
     }

@@ -61,7 +61,7 @@ type worker[Tx any] struct {
 	// The last two are zero unless the schema was missing.
 	activeAt, checkAt, schemaDeadline, publishedBy time.Time
 	hasChecked                                     bool
-	// The worker does not wait for notifications: it cannot receive them, or would keep the pool's only connection.
+	// The driver or a pooler rules notifications out.
 	mustPoll bool
 }
 
@@ -99,7 +99,6 @@ func runWorker[Tx any](
 		unverified:  handlers,
 		activeAt:    time.Now(),
 		concurrency: int64(concurrency),
-		mustPoll:    connections == 1,
 		checkAt:     time.Now().Add(firstCheck),
 	}
 	w.room.Store(w.concurrency)

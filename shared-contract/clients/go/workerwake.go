@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"reflect"
 	"time"
 
 	"github.com/jackc/pgx/v5"
@@ -28,9 +29,32 @@ func (c sqlWorkerConn) withPgx(use func(*pgx.Conn) error) error {
 	return c.conn.Raw(func(any) error { return use(stdlib.Conn()) })
 }
 
-// mayWait reports whether the only open slot may keep its connection until the next offer.
+// sparing is a workerPool that tells whether it could lend a further connection at once.
+type sparing interface{ hasSpare() bool }
+
+func (p pgxWorkerPool) hasSpare() bool {
+	if !reflect.ValueOf(p.pool).MethodByName("Stat").IsValid() {
+		return false
+	}
+
+	stat := p.call("Stat")[0].Interface().(interface {
+		AcquiredConns() int32
+		MaxConns() int32
+	})
+	return stat.AcquiredConns() < stat.MaxConns()
+}
+
+func (p sqlWorkerPool) hasSpare() bool {
+	stats := p.db.Stats()
+	return stats.MaxOpenConnections == 0 || stats.InUse < stats.MaxOpenConnections
+}
+
+// mayWait reports whether the only open slot may keep its connection until the next offer. It never keeps the last one
+// of a pool, which the application or another worker may share.
 func (w *worker[Tx]) mayWait() bool {
-	return !w.mustPoll && w.open == 1 && w.room.Load() == w.concurrency && w.unverified == nil
+	isIdle := w.open == 1 && w.room.Load() == w.concurrency && w.unverified == nil
+	pool, ok := w.lender.pool.(sparing)
+	return isIdle && !w.mustPoll && ok && pool.hasSpare()
 }
 
 // claimOrWait claims a request, or else waits until one may have been offered. It returns at once, and is not called

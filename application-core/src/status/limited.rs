@@ -64,6 +64,7 @@ const PAGE: u32 = 1_000;
 const START: i64 = 0;
 
 /// The part of the outbox that belongs to a principal.
+#[derive(Default)]
 pub(super) struct Share {
     /// Its events that need an operator.
     failed: Vec<EventSummary>,
@@ -86,46 +87,42 @@ impl ReportedFinding {
     }
 }
 
-impl StatusReader {
-    /// The status of a limited principal.
-    pub(super) async fn limit(
-        &self,
+impl Status {
+    /// The status of a limited principal, given its share of the outbox.
+    pub(super) fn limited(
         principal: &Principal,
         mut snapshot: Snapshot,
         local: Vec<ReportedFinding>,
-    ) -> Result<Status, Denial> {
+        share: &Share,
+    ) -> Self {
         let all_problems = problems::of(&snapshot, local.clone());
-        let mut reported = visible_findings(principal, local);
         hide_components(principal, &mut snapshot);
 
-        // An unknown snapshot has no counts: a schema change kept its tables from being read.
-        if !snapshot.is_unknown() {
-            let share = self.limit_outbox(principal, &mut snapshot.outbox).await?;
-            let depth = &mut snapshot.deployment.depth;
-            depth.failures = group_failures(&share.failed);
-            if principal.tenants != Reach::All {
-                depth.destinations = share.destinations.iter().map(pending).collect();
-                let missing = share.destinations.iter().filter(|own| own.missing > 0);
-                let missing =
-                    missing.map(|own| Finding::own_events_missing(own.about(), own.missing));
-                snapshot.deployment.findings.extend(missing);
-            }
-
-            let delayed = share.destinations.iter().filter(|own| {
-                own.pending_for > DELIVERY_LIMIT
-                    && !snapshot.is_paused(own.destination.as_str())
-                    && has_hidden_cause(principal, own, &all_problems)
-            });
-            let delays =
-                delayed.map(|own| Finding::own_event_delayed(own.about(), own.pending_for));
-            reported.extend(delays.map(ReportedFinding::from));
+        let deployment = &mut snapshot.deployment;
+        deployment.depth.failures = group_failures(&share.failed);
+        if principal.tenants != Reach::All {
+            deployment.depth.destinations = share.destinations.iter().map(pending).collect();
+            let missing = share.destinations.iter().filter(|own| own.missing > 0);
+            let missing = missing.map(|own| Finding::own_events_missing(own.about(), own.missing));
+            deployment.findings.extend(missing);
         }
+
+        let delayed = share.destinations.iter().filter(|own| {
+            own.pending_for > DELIVERY_LIMIT
+                && !snapshot.is_paused(own.destination.as_str())
+                && has_hidden_cause(principal, own, &all_problems)
+        });
+        let delays = delayed.map(|own| Finding::own_event_delayed(own.about(), own.pending_for));
+        let mut reported = visible_findings(principal, local);
+        reported.extend(delays.map(ReportedFinding::from));
 
         let mut problems = problems::of(&snapshot, reported);
         problems.retain(|problem| problem.finding.subscription.is_none());
-        Ok(Status { snapshot, problems })
+        Self { snapshot, problems }
     }
+}
 
+impl StatusReader {
     /// Replaces the outbox's figures with the principal's own, and hides the pauses of others.
     pub(super) async fn limit_outbox(
         &self,

@@ -47,13 +47,19 @@ impl StatusReader {
         local: Vec<ReportedFinding>,
     ) -> Result<Status, Denial> {
         may_read(principal)?;
-        let snapshot = Snapshot::read(self).await?;
-        if principal.is_limited() {
-            return self.limit(principal, snapshot, local).await;
+        let mut snapshot = Snapshot::read(self).await?;
+        if !principal.is_limited() {
+            let problems = problems::of(&snapshot, local);
+            return Ok(Status { snapshot, problems });
         }
 
-        let problems = problems::of(&snapshot, local);
-        Ok(Status { snapshot, problems })
+        // An unknown snapshot has no counts: a schema change kept its tables from being read.
+        let share = if snapshot.is_unknown() {
+            limited::Share::default()
+        } else {
+            self.limit_outbox(principal, &mut snapshot.outbox).await?
+        };
+        Ok(Status::limited(principal, snapshot, local, &share))
     }
 
     /// The status of the outbox alone. Counting stops at [`Snapshot::COUNTED`].

@@ -4,6 +4,7 @@
 //! is the code for failed events, and `FENCED` for a pause. An *account* has the results of
 //! reconciliation, which checks that events reached a topic or a subscription.
 
+use super::limited::Share;
 use super::{Problem, Snapshot, Status};
 use crate::health::jobs::Waiting;
 use crate::health::{About, Finding};
@@ -262,9 +263,9 @@ fn a_limited_principal_sees_only_its_destinations() {
         tenants: Reach::All,
     };
 
-    let mut status = Status { snapshot, problems };
-    status.limit_to(&Principal::with_roles(OperatorId::parse("grace").unwrap(), [&role]));
-    let Status { snapshot, problems } = status;
+    let grace = Principal::with_roles(OperatorId::parse("grace").unwrap(), [&role]);
+    let Status { snapshot, problems } =
+        Status::limited(&grace, snapshot, Vec::new(), &Share::default());
     assert!(matches!(&problems[..], [problem] if problem.finding.code == "TLS_FAILED"));
     assert!(snapshot.subscriptions.is_empty() && snapshot.accounts.is_empty());
     assert!(snapshot.deployment.inventory.destinations.is_empty());

@@ -82,7 +82,7 @@ final class HandlerCheck {
     }
 
     private static List<String> nameFindings(Handlers handlers, Map<String, JsonNode> known) {
-        List<String> contracts = known.keySet().stream().map(Outbox.STEM::matcher).filter(Matcher::matches).map(stem -> stem.group(1)).toList();
+        List<String> contracts = known.keySet().stream().map(ContractsDirectory.STEM::matcher).filter(Matcher::matches).map(stem -> stem.group(1)).toList();
 
         return handlers.ownContracts().stream().filter(name -> !contracts.isEmpty() && !contracts.contains(name))
                 .map(name -> name + ": no such contract is published or given, so its handler may never run; correct the name, or call"

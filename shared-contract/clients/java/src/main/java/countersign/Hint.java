@@ -78,7 +78,7 @@ final class Hint extends Exception {
     static String ofUnknownContract(String contract, Collection<String> stems) {
         SortedMap<String, SortedSet<Integer>> versions = new TreeMap<>();
         for (String stem : stems) {
-            var parts = Outbox.STEM.matcher(stem);
+            var parts = ContractsDirectory.STEM.matcher(stem);
             if (parts.matches()) {
                 versions.computeIfAbsent(parts.group(1), name -> new TreeSet<>()).add(Integer.valueOf(parts.group(2)));
             }
@@ -140,7 +140,7 @@ final class Hint extends Exception {
         String cause = "version " + version + " of " + contract + " does not declare " + String.join(", ", fields);
         SortedMap<Integer, Contract> newer = new TreeMap<>();
         byStem.forEach((stem, other) -> {
-            var parts = Outbox.STEM.matcher(stem);
+            var parts = ContractsDirectory.STEM.matcher(stem);
             if (parts.matches() && parts.group(1).equals(contract) && Integer.parseInt(parts.group(2)) > version) {
                 newer.put(Integer.valueOf(parts.group(2)), other);
             }

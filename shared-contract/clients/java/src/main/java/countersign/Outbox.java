@@ -1,27 +1,15 @@
 package countersign;
 
 import java.io.IOException;
-import java.nio.charset.StandardCharsets;
-import java.nio.file.Files;
-import java.nio.file.NoSuchFileException;
 import java.nio.file.Path;
 import java.sql.Connection;
 import java.sql.SQLException;
 import java.time.Instant;
 import java.time.temporal.ChronoUnit;
-import java.util.ArrayList;
-import java.util.Arrays;
-import java.util.HashMap;
 import java.util.List;
 import java.util.Map;
 import java.util.Objects;
-import java.util.UUID;
-import java.util.function.Function;
-import java.util.function.Predicate;
-import java.util.regex.Pattern;
-import java.util.stream.Collectors;
 import javax.sql.DataSource;
-import org.postgresql.util.PSQLException;
 import tools.jackson.databind.JsonNode;
 import tools.jackson.databind.ObjectMapper;
 import tools.jackson.databind.json.JsonMapper;
@@ -36,52 +24,17 @@ import tools.jackson.databind.json.JsonMapper;
  */
 public final class Outbox {
     static final String REFUSED = "CS001";
-    private static final String APPEND =
-            "SELECT countersign.append(?, ?, ?, ?, ?, ?, ?, ?::timestamptz, ?, ?, ?, ?, ?, ?)";
-    private static final String SCHEDULE =
-            "SELECT countersign.schedule(?::text, ?, ?, ?, ?, ?, ?::timestamptz, ?, ?, ?, ?, ?, ?)";
-    private static final String SCHEDULE_BY_KEY =
-            "SELECT countersign.schedule_by_key(?, ?::text, ?, ?, ?, ?, ?::timestamptz, ?, ?, ?, ?, ?, ?)";
-    /** Its only answer is an error, which leaves the transaction nothing but to roll back. */
-    private static final String REFUSE = "SELECT countersign.refuse(?)";
 
-    private static final String APPEND_MANY = "SELECT array_to_string(countersign.append_many(?::json), ',')";
-    /** The parameters of {@code countersign.append}, in order. */
-    private static final List<String> ARGUMENTS = List.of("contract", "aggregate_id", "payload", "sequence",
-            "event_index", "version", "event_id", "occurred_at", "correlation_id", "causation_id", "traceparent",
-            "tracestate", "tenant_id", "schema_sha256");
-    private static final Pattern REJECTED_INDEX = Pattern.compile("the event at index (\\d+)");
-
-    /** The key in {@code said} of the options that {@link #causedBy} supplies. */
-    private static final String INHERITED = "inherited";
-    /** The key among those of the causing event's {@link TraceContext}. */
-    private static final String TRACE = "trace";
-    private static final String ENDING = ".schema.json";
-    static final Pattern STEM = Pattern.compile("(.+)\\.v(\\d{1,9})");
-
-    private final Map<String, Contract> contracts;
-    private final Function<Contract, Serializer> serializers;
-    private final Map<String, Object> said;
+    private final OutboxContracts contracts;
+    private final EventOptions options;
     /** Takes the place of the database in a {@link RecordingOutbox}; otherwise null. */
-    private final List<RecordingOutbox.RecordedEvent> recorded;
+    private final EventRecorder recorder;
 
     /** Writes a payload as JSON. It must be thread-safe. */
     @FunctionalInterface
     public interface Serializer {
         /** Any exception rejects the event. */
         String toJson(Object payload) throws Exception;
-    }
-
-    /** A statement. {@code hint} explains a refusal, and may be null. */
-    private record Call(String sql, Object[] values, String hint) {
-        static Call of(String sql, Object... values) {
-            return new Call(sql, values, null);
-        }
-
-        /** {@code findings} has one per line. */
-        static Call refusal(String findings, String hint) {
-            return new Call(REFUSE, new Object[] {findings}, hint);
-        }
     }
 
     /** Loads the contracts in a directory, and serializes payloads with Jackson's default settings. */
@@ -91,81 +44,67 @@ public final class Outbox {
 
     /** Loads the contracts in a directory, and serializes payloads with {@code json}. */
     public Outbox(Path contracts, ObjectMapper json) throws IOException {
-        this(read(contracts), PayloadMapper.serializersOf(json), Map.of("version", 1, "event_index", 0), null);
+        this(new OutboxContracts(ContractsDirectory.read(contracts), PayloadMapper.serializersOf(json)), EventOptions.DEFAULTS, null);
     }
 
-    private Outbox(Map<String, Contract> contracts, Function<Contract, Serializer> serializers, Map<String, Object> said,
-            List<RecordingOutbox.RecordedEvent> recorded) {
+    private Outbox(OutboxContracts contracts, EventOptions options, EventRecorder recorder) {
         this.contracts = contracts;
-        this.serializers = serializers;
-        this.said = said;
-        this.recorded = recorded;
+        this.options = options;
+        this.recorder = recorder;
     }
 
-    Outbox recordingTo(List<RecordingOutbox.RecordedEvent> events) {
-        return new Outbox(contracts, serializers, said, events);
+    Outbox recordingTo(EventRecorder events) {
+        return new Outbox(contracts, options, events);
     }
 
     /** The JSON Schemas, by names such as shop.order.placed.v1. */
     Map<String, JsonNode> schemas() {
-        return contracts.entrySet().stream().collect(Collectors.toMap(Map.Entry::getKey, entry -> entry.getValue().document));
+        return contracts.schemas();
     }
 
     boolean isRecording() {
-        return recorded != null;
+        return recorder != null;
     }
 
     /** Serializes payloads with this instead of Jackson 3. A {@code String} payload is still sent unchanged. */
     public Outbox serializer(Serializer serializer) {
         Objects.requireNonNull(serializer, "serializer");
-        return new Outbox(contracts, contract -> serializer, said, recorded);
+        return new Outbox(new OutboxContracts(contracts.byStem(), _ -> serializer), options, recorder);
     }
 
     /** The contract version. Defaults to 1. An {@link EventType} has its own, which takes precedence. */
     public Outbox version(int version) {
-        return say("version", version);
+        return with("version", version);
     }
 
     /** Uses each contract's highest version in the directory, unless {@link #version} is called afterwards. */
     public Outbox newestVersion() {
-        Map<String, Integer> newest = new HashMap<>();
-        for (String stem : contracts.keySet()) {
-            var parts = STEM.matcher(stem);
-            if (parts.matches()) {
-                newest.merge(parts.group(1), Integer.valueOf(parts.group(2)), Math::max);
-            }
-        }
-        return say("version", newest);
-    }
-
-    private Object versionOf(String contract) {
-        Object version = said.get("version");
-        return version instanceof Map<?, ?> newest ? Objects.requireNonNullElse(newest.get(contract), 1) : version;
+        return with("version", contracts.newestVersions());
     }
 
     /** Orders events that share a sequence. Defaults to 0. */
     public Outbox eventIndex(int index) {
-        return say("event_index", index);
+        return with("event_index", index);
     }
 
     /** The event ID. Generated by default. */
     public Outbox eventId(String id) {
-        return say("event_id", id);
+        return with("event_id", id);
     }
 
     /** The event time. Defaults to now. */
     public Outbox occurredAt(Instant instant) {
-        return say("occurred_at", instant == null ? null : instant.truncatedTo(ChronoUnit.MILLIS).toString());
+        return with("occurred_at", instant == null ? null : instant.truncatedTo(ChronoUnit.MILLIS).toString());
     }
 
     /** Groups the events of one workflow. Defaults to the event ID. */
     public Outbox correlationId(String id) {
-        return say("correlation_id", RequestIds.sendable(id));
+        return with("correlation_id", RequestIds.sendable(id));
     }
 
     /** Identifies the event or command that caused this event. */
     public Outbox causationId(String id) {
-        return say("causation_id", RequestIds.sendable(id));
+        return with("causation_id", RequestIds.sendable(id));
     }
 
     /**
@@ -174,17 +113,7 @@ public final class Outbox {
      * that would make it another tenant.
      */
     public Outbox causedBy(ReceivedEvent cause) {
-        String id = cause.event().id();
-        String correlationId = cause.correlationId() == null || cause.correlationId().isEmpty() ? id : cause.correlationId();
-        Map<String, Object> ids = new HashMap<>(Map.of(
-                "correlation_id", RequestIds.normalized(correlationId), "causation_id", RequestIds.normalized(id)));
-
-        String tenantId = cause.event().tenantId();
-        if (tenantId != null && !tenantId.isEmpty()) {
-            ids.put("tenant_id", tenantId);
-        }
-        ids.put(TRACE, cause.trace());
-        return say(INHERITED, ids);
+        return new Outbox(contracts, options.causedBy(cause), recorder);
     }
 
     /** {@link #causedBy(ReceivedEvent)} for a handler's event. */
@@ -192,31 +121,23 @@ public final class Outbox {
         return causedBy(cause.received());
     }
 
-    /** The option's explicit value, or else its inherited one. */
-    private Object option(String name) {
-        Object explicit = said.get(name);
-        return explicit == null && said.get(INHERITED) instanceof Map<?, ?> inherited ? inherited.get(name) : explicit;
-    }
-
     /** The W3C Trace Context header of this name. Defaults to the trace of {@link #causedBy}, or else to the active OpenTelemetry span. */
     public Outbox traceparent(String parent) {
-        return say("traceparent", TraceContext.header(parent));
+        return with("traceparent", TraceContext.header(parent));
     }
 
     /** The W3C Trace Context header of this name. */
     public Outbox tracestate(String state) {
-        return say("tracestate", TraceContext.header(state));
+        return with("tracestate", TraceContext.header(state));
     }
 
     /** The event's tenant. */
     public Outbox tenantId(String id) {
-        return say("tenant_id", id);
+        return with("tenant_id", id);
     }
 
-    private Outbox say(String name, Object value) {
-        Map<String, Object> more = new HashMap<>(said);
-        more.put(name, value);
-        return new Outbox(contracts, serializers, more, recorded);
+    private Outbox with(String option, Object value) {
+        return new Outbox(contracts, options.with(option, value), recorder);
     }
 
     /**
@@ -225,26 +146,14 @@ public final class Outbox {
      * @throws ContractMismatch if a contract is not published, has another schema there, or is retired, or if there is none
      */
     public void checkContracts(Connection connection) throws SQLException {
-        if (recorded != null) {
-            return;
-        }
-
-        if (contracts.isEmpty()) {
-            throw new ContractMismatch(
-                    "the outbox has no contracts, so every append would fail; check that your build includes the contracts directory");
-        }
-
-        var hashes = Json.MAPPER.createObjectNode();
-        contracts.forEach((name, contract) -> hashes.put(name, contract.sha256));
-        String findings = Transactions.query(connection, "SELECT countersign.check_contracts(?::json)", hashes.toString());
-        if (!findings.isEmpty()) {
-            throw new ContractMismatch(findings);
+        if (recorder == null) {
+            contracts.check(connection);
         }
     }
 
     /** {@link #checkContracts(Connection)} on a connection of its own. It does not need Spring. */
     public void checkContracts(DataSource dataSource) throws SQLException {
-        if (recorded == null) {
+        if (recorder == null) {
             try (Connection connection = dataSource.getConnection()) {
                 checkContracts(connection);
             }
@@ -312,29 +221,21 @@ public final class Outbox {
     }
 
     private String append(DataSource dataSource, String contract, String aggregateId, Long sequence, Object payload) {
-        Transactions.Work<String> work = connection -> append(connection, contract, aggregateId, sequence, payload);
-        return recorded == null ? Transactions.runInSpring(dataSource, work) : Spring.unchecked(null, work);
+        return inSpring(dataSource, connection -> append(connection, contract, aggregateId, sequence, payload));
     }
 
     private String append(Connection connection, String contract, String aggregateId, Long sequence, Object payload)
             throws SQLException {
-        if (recorded != null) {
-            return record(recorded, contract, aggregateId, sequence, judge(contract, aggregateId, sequence, payload));
+        NewEvent event = newEvent(contract, aggregateId, sequence, payload);
+        if (recorder != null) {
+            return recorder.record(event, AppendCall.of(event));
         }
+        // The payload is serialized inside the transaction's guard, after any JPA flush.
+        return Transactions.run(connection, "append", open -> AppendCall.of(event).run(open, event));
+    }
 
-        return Transactions.run(connection, "append", open -> {
-            Call call = scheduled(judge(contract, aggregateId, sequence, payload));
-            try {
-                return Transactions.query(open, call.sql, call.values);
-            } catch (PSQLException error) {
-                if (REFUSED.equals(error.getSQLState())) {
-                    List<String> findings = error.getServerErrorMessage().getDetail().lines().toList();
-                    String hint = call.sql.equals(REFUSE) ? call.hint : error.getServerErrorMessage().getHint();
-                    throw new Refused(contract, findings, -1, hint);
-                }
-                throw error;
-            }
-        });
+    private <T> T inSpring(DataSource dataSource, Transactions.Work<T> work) {
+        return recorder == null ? Transactions.runInSpring(dataSource, work) : Spring.unchecked(null, work);
     }
 
     /**
@@ -343,13 +244,13 @@ public final class Outbox {
      */
     public String schedule(Connection connection, Instant deliverAt, String contract, String aggregateId,
             Object payload) throws SQLException {
-        return say("deliver_at", deliverAt).append(connection, contract, aggregateId, payload);
+        return with("deliver_at", deliverAt).append(connection, contract, aggregateId, payload);
     }
 
     /** Schedules an event in the current Spring transaction, with Spring's unchecked exceptions. */
     public String schedule(DataSource dataSource, Instant deliverAt, String contract, String aggregateId,
             Object payload) {
-        return say("deliver_at", deliverAt).append(dataSource, contract, aggregateId, payload);
+        return with("deliver_at", deliverAt).append(dataSource, contract, aggregateId, payload);
     }
 
     /** Schedules an event of a type in the connection's transaction. */
@@ -366,17 +267,16 @@ public final class Outbox {
 
     /** Cancels a scheduled event of this outbox's tenant. Returns false if it is unknown or has entered the outbox. */
     public boolean cancelScheduled(Connection connection, String eventId) throws SQLException {
-        if (recorded != null) {
-            return removeRecorded(event -> event.id().equals(eventId));
+        if (recorder != null) {
+            return recorder.cancel(options, event -> event.id().equals(eventId));
         }
         return Transactions.run(connection, "cancelScheduled", open -> Transactions.toBoolean(Transactions.query(
-                open, "SELECT countersign.cancel_scheduled(?, ?)::text", eventId, option("tenant_id"))));
+                open, "SELECT countersign.cancel_scheduled(?, ?)::text", eventId, options.get("tenant_id"))));
     }
 
     /** Cancels a scheduled event in the current Spring transaction, with Spring's unchecked exceptions. */
     public boolean cancelScheduled(DataSource dataSource, String eventId) {
-        Transactions.Work<Boolean> work = connection -> cancelScheduled(connection, eventId);
-        return recorded == null ? Transactions.runInSpring(dataSource, work) : Spring.unchecked(null, work);
+        return inSpring(dataSource, connection -> cancelScheduled(connection, eventId));
     }
 
     /**
@@ -385,13 +285,13 @@ public final class Outbox {
      */
     public String scheduleByKey(Connection connection, String key, Instant deliverAt, String contract,
             String aggregateId, Object payload) throws SQLException {
-        return say("key", scheduleKey(key)).schedule(connection, deliverAt, contract, aggregateId, payload);
+        return with("key", scheduleKey(key)).schedule(connection, deliverAt, contract, aggregateId, payload);
     }
 
     /** Schedules an event by key in the current Spring transaction, with Spring's unchecked exceptions. */
     public String scheduleByKey(DataSource dataSource, String key, Instant deliverAt, String contract,
             String aggregateId, Object payload) {
-        return say("key", scheduleKey(key)).schedule(dataSource, deliverAt, contract, aggregateId, payload);
+        return with("key", scheduleKey(key)).schedule(dataSource, deliverAt, contract, aggregateId, payload);
     }
 
     /** Schedules an event of a type by key in the connection's transaction. */
@@ -412,17 +312,16 @@ public final class Outbox {
      * event. The tenant {@code system} means none.
      */
     public boolean cancelByKey(Connection connection, String key) throws SQLException {
-        if (recorded != null) {
-            return removeRecorded(event -> scheduleKey(key).equals(event.key()));
+        if (recorder != null) {
+            return recorder.cancel(options, event -> scheduleKey(key).equals(event.key()));
         }
         return Transactions.run(connection, "cancelByKey", open -> Transactions.toBoolean(Transactions.query(
-                open, "SELECT countersign.cancel_by_key(?, ?)::text", scheduleKey(key), option("tenant_id"))));
+                open, "SELECT countersign.cancel_by_key(?, ?)::text", scheduleKey(key), options.get("tenant_id"))));
     }
 
     /** Cancels an event by key in the current Spring transaction, with Spring's unchecked exceptions. */
     public boolean cancelByKey(DataSource dataSource, String key) {
-        Transactions.Work<Boolean> work = connection -> cancelByKey(connection, key);
-        return recorded == null ? Transactions.runInSpring(dataSource, work) : Spring.unchecked(null, work);
+        return inSpring(dataSource, connection -> cancelByKey(connection, key));
     }
 
     /** A key that PostgreSQL would not receive unchanged becomes the empty one, which it rejects. */
@@ -430,38 +329,14 @@ public final class Outbox {
         return key == null || RequestIds.UNSENDABLE.matcher(key).find() ? "" : key;
     }
 
-    private boolean removeRecorded(Predicate<RecordingOutbox.RecordedEvent> matches) {
-        return recorded.removeIf(event -> event.deliverAt() != null && matches.test(event)
-                && Objects.toString(event.options().get("tenant_id"), "system").equals(Objects.toString(option("tenant_id"), "system")));
-    }
-
-    /** Turns an append into a schedule, if there is a delivery time. */
-    private Call scheduled(Call call) {
-        if (!said.containsKey("deliver_at") || call.sql.equals(REFUSE)) {
-            return call;
-        }
-
-        List<Object> values = new ArrayList<>(Arrays.asList(call.values));
-        values.subList(ARGUMENTS.indexOf("sequence"), ARGUMENTS.indexOf("version")).clear();
-        values.add(0, said.get("deliver_at").toString());
-        if (!said.containsKey("key")) {
-            return Call.of(SCHEDULE, values.toArray());
-        }
-
-        // The event id follows the time, the contract, the aggregate, the payload and the version.
-        values.remove(5);
-        values.add(0, said.get("key"));
-        return Call.of(SCHEDULE_BY_KEY, values.toArray());
-    }
-
     /** An event for {@link #appendMany}, with this outbox's metadata. The outbox numbers it. */
     public NewEvent event(String contract, String aggregateId, Object payload) {
-        return new NewEvent(this, contract, aggregateId, null, payload);
+        return newEvent(contract, aggregateId, null, payload);
     }
 
     /** An event for {@link #appendMany}, with this outbox's metadata. */
     public NewEvent event(String contract, String aggregateId, long sequence, Object payload) {
-        return new NewEvent(this, contract, aggregateId, sequence, payload);
+        return newEvent(contract, aggregateId, sequence, payload);
     }
 
     /** An event of a type for {@link #appendMany}. The outbox numbers it. */
@@ -474,6 +349,10 @@ public final class Outbox {
         return version(type.version()).event(type.contract(), aggregateId, sequence, payload);
     }
 
+    private NewEvent newEvent(String contract, String aggregateId, Long sequence, Object payload) {
+        return new NewEvent(contracts, options, contract, aggregateId, sequence, payload);
+    }
+
     /**
      * Appends events in order, in one round trip, and returns their ids. It stores and rejects what {@code append}
      * would. Each event has the metadata of the outbox that created it.
@@ -481,150 +360,14 @@ public final class Outbox {
      * @throws Refused with the index of an invalid event; then none is stored
      */
     public List<String> appendMany(Connection connection, List<NewEvent> events) throws SQLException {
-        if (recorded != null) {
-            List<Call> calls = judgeAll(events);
-            List<String> ids = new ArrayList<>();
-            for (NewEvent event : events) {
-                ids.add(event.outbox.record(
-                        recorded, event.contract, event.aggregateId, event.sequence, calls.get(ids.size())));
-            }
-            return ids;
+        if (recorder != null) {
+            return recorder.recordAll(events);
         }
-
-        return Transactions.run(connection, "appendMany", open -> {
-            String batch = Json.MAPPER.writeValueAsString(judgeAll(events).stream().map(Outbox::members).toList());
-            try {
-                String ids = Transactions.query(open, APPEND_MANY, batch);
-                return ids.isEmpty() ? List.of() : List.of(ids.split(","));
-            } catch (PSQLException error) {
-                var position = REJECTED_INDEX.matcher(error.getMessage());
-                if (REFUSED.equals(error.getSQLState()) && position.find()) {
-                    int index = Integer.parseInt(position.group(1));
-                    List<String> findings = error.getServerErrorMessage().getDetail().lines().toList();
-                    throw new Refused(events.get(index).contract, findings, index, error.getServerErrorMessage().getHint());
-                }
-                throw error;
-            }
-        });
+        return Transactions.run(connection, "appendMany", open -> AppendBatch.run(open, events));
     }
 
     /** {@link #appendMany(Connection, List)} in the current Spring transaction, with Spring's unchecked exceptions. */
     public List<String> appendMany(DataSource dataSource, List<NewEvent> events) {
-        Transactions.Work<List<String>> work = connection -> appendMany(connection, events);
-        return recorded == null ? Transactions.runInSpring(dataSource, work) : Spring.unchecked(null, work);
-    }
-
-    private static List<Call> judgeAll(List<NewEvent> events) throws Refused {
-        List<Call> calls = new ArrayList<>();
-        for (NewEvent event : events) {
-            Call call = event.outbox.judge(event.contract, event.aggregateId, event.sequence, event.payload);
-            List<String> findings = call.sql.equals(REFUSE)
-                    ? call.values[0].toString().lines().toList()
-                    // PostgreSQL's error for this character would quote part of the batch.
-                    : members(call).entrySet().stream().filter(member -> member.getValue().toString().contains("\0"))
-                            .map(member -> member.getKey() + ": must not contain a NUL character").toList();
-            if (!findings.isEmpty()) {
-                throw new Refused(event.contract, findings, calls.size(), call.hint);
-            }
-            calls.add(call);
-        }
-        return calls;
-    }
-
-    private static Map<String, Object> members(Call call) {
-        Map<String, Object> members = new HashMap<>();
-        for (int i = 0; i < ARGUMENTS.size(); i++) {
-            if (call.values[i] != null) {
-                members.put(ARGUMENTS.get(i), call.values[i]);
-            }
-        }
-        return members;
-    }
-
-    private String record(List<RecordingOutbox.RecordedEvent> into, String contract, String aggregateId, Long sequence,
-            Call call) throws Refused {
-        if (call.sql.equals(REFUSE)) {
-            throw new Refused(contract, call.values[0].toString().lines().toList(), -1, call.hint);
-        }
-
-        Map<String, Object> options = new HashMap<>(said);
-        options.remove(INHERITED);
-        List.of("correlation_id", "causation_id", "tenant_id").forEach(name -> options.put(name, option(name)));
-        options.put("version", call.values[ARGUMENTS.indexOf("version")]);
-        options.values().removeIf(value -> value == null);
-        String id = options.getOrDefault("event_id", UUID.randomUUID()).toString();
-        if (said.containsKey("key")) {
-            removeRecorded(event -> said.get("key").equals(event.key()));
-        }
-
-        into.add(new RecordingOutbox.RecordedEvent(
-                id, contract, aggregateId, sequence, Json.parse(call.values[2].toString()), Map.copyOf(options)));
-        return id;
-    }
-
-    /** The statement to run: the append, or the refusal that keeps the transaction from committing. */
-    private Call judge(String name, String aggregateId, Long sequence, Object payload) {
-        if (said.containsKey("deliver_at") && (said.get("deliver_at") == null || !said.get("event_index").equals(0))) {
-            return Call.refusal("deliver_at, event_index: a scheduled event needs a time, and takes no index", null);
-        }
-        if (said.containsKey("key") && said.get("event_id") != null) {
-            return Call.refusal("event_id: not allowed for an event with a key", null);
-        }
-
-        String stem = name + ".v" + versionOf(name);
-        Contract contract = contracts.get(stem);
-        if (contract == null) {
-            return Call.refusal("contract, version: " + stem + ENDING + " is not in the contracts directory",
-                    Hint.ofUnknownContract(String.valueOf(name), contracts.keySet()));
-        }
-
-        String text;
-        try {
-            text = payload instanceof String written ? written : serializers.apply(contract).toJson(payload);
-        } catch (Exception error) {
-            return Call.refusal(contract.serializationFinding(error), Hint.ofSerialization(error));
-        }
-
-        List<String> findings;
-        try {
-            findings = contract.check(text);
-        } catch (RuntimeException error) {
-            // Its message may quote what could not be read.
-            return Call.refusal("payload: invalid JSON (" + error.getClass().getSimpleName() + ")", Hint.NOT_JSON);
-        }
-
-        // The driver would send a question mark.
-        if (!StandardCharsets.UTF_8.newEncoder().canEncode(aggregateId + text)) {
-            return Call.refusal(
-                    "aggregate_id, payload: contains an unpaired UTF-16 surrogate; check for a truncated string", null);
-        }
-        if (!findings.isEmpty()) {
-            return Call.refusal(String.join("\n", findings), Hint.ofPayload(name, (Integer) versionOf(name), findings, text, contracts));
-        }
-
-        var trace = TraceContext.of((String) said.get("traceparent"), (String) said.get("tracestate"),
-                option(TRACE) instanceof TraceContext cause ? cause : TraceContext.NONE);
-        return Call.of(APPEND, name, aggregateId, text, sequence, said.get("event_index"), versionOf(name),
-                said.get("event_id"), said.get("occurred_at"), option("correlation_id"), option("causation_id"),
-                trace.parent(), trace.state(), option("tenant_id"), contract.sha256);
-    }
-
-    private static Map<String, Contract> read(Path folder) throws IOException {
-        Map<String, Contract> contracts = new HashMap<>();
-        try (var files = Files.newDirectoryStream(ContractsDirectory.find(folder), "*" + ENDING)) {
-            for (Path file : files) {
-                String text = ContractsDirectory.text(file);
-                try {
-                    String name = file.getFileName().toString();
-                    String stem = name.substring(0, name.length() - ENDING.length());
-                    contracts.put(stem, new Contract(text));
-                } catch (RuntimeException error) {
-                    throw new IOException(file + ": " + error.getMessage(), error);
-                }
-            }
-        } catch (NoSuchFileException error) {
-            throw Hint.add(error, Hint.MISSING_DIRECTORY);
-        }
-        return contracts;
+        return inSpring(dataSource, connection -> appendMany(connection, events));
     }
 }

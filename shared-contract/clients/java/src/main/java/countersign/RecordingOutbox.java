@@ -5,7 +5,6 @@ import java.nio.file.Path;
 import java.time.Instant;
 import java.util.List;
 import java.util.Map;
-import java.util.concurrent.CopyOnWriteArrayList;
 import tools.jackson.databind.JsonNode;
 import tools.jackson.databind.ObjectMapper;
 import tools.jackson.databind.json.JsonMapper;
@@ -15,7 +14,7 @@ import tools.jackson.databind.json.JsonMapper;
  * payload size, duplicates and the tenant policy.
  */
 public final class RecordingOutbox {
-    private final List<RecordedEvent> events = new CopyOnWriteArrayList<>();
+    private final EventRecorder recorder = new EventRecorder();
     private final Outbox outbox;
 
     /** An accepted append. The keys of {@code options} are SQL argument names, such as {@code tenant_id}. */
@@ -40,7 +39,7 @@ public final class RecordingOutbox {
 
     /** Loads the contracts in a directory, and serializes payloads with {@code json}. */
     public RecordingOutbox(Path contracts, ObjectMapper json) throws IOException {
-        outbox = new Outbox(contracts, json).recordingTo(events);
+        outbox = new Outbox(contracts, json).recordingTo(recorder);
     }
 
     /** The outbox for the code under test. It ignores the connection or DataSource, which may be null. */
@@ -50,6 +49,6 @@ public final class RecordingOutbox {
 
     /** The accepted appends so far, and the scheduled events that were not cancelled or replaced, in order. */
     public List<RecordedEvent> events() {
-        return List.copyOf(events);
+        return recorder.events();
     }
 }

@@ -4,7 +4,7 @@
 //! firewall can drop a connection silently. A connection is closed after any failure.
 
 use crate::columns::{Rows, Scalar};
-use crate::connection::{Application, Checkout, Hosts, Pool, RecentFirst, Turn};
+use crate::connection::{Application, Checkout, Hosts, LocalSettings, Pool, RecentFirst, Turn};
 use crate::errors::{Fault, PrivilegeAdvice, Result};
 use crate::heartbeat::Heartbeat;
 use application_core::store::StoreError;
@@ -32,11 +32,17 @@ pub(crate) const REPEATS: u32 = 10;
 /// Forces index lookups and nested loops. Table sizes change within seconds, so the planner's
 /// statistics are unreliable. Parallel scans are off because one worker would find the row while
 /// the others read to the end.
-const PLANS: &str = "SET LOCAL enable_seqscan = off; SET LOCAL enable_hashjoin = off; \
-                     SET LOCAL enable_mergejoin = off; SET LOCAL enable_bitmapscan = off; \
-                     SET LOCAL enable_memoize = off; SET LOCAL enable_material = off; \
-                     SET LOCAL plan_cache_mode = force_generic_plan; SET LOCAL jit = off; \
-                     SET LOCAL max_parallel_workers_per_gather = 0";
+const PLANS: &[(&str, &str)] = &[
+    ("enable_seqscan", "off"),
+    ("enable_hashjoin", "off"),
+    ("enable_mergejoin", "off"),
+    ("enable_bitmapscan", "off"),
+    ("enable_memoize", "off"),
+    ("enable_material", "off"),
+    ("plan_cache_mode", "force_generic_plan"),
+    ("jit", "off"),
+    ("max_parallel_workers_per_gather", "0"),
+];
 
 /// The outbox in one database. Clones share its connections.
 ///
@@ -52,7 +58,7 @@ pub struct PostgresStore {
     /// The token by which a database recognizes this store and its clones.
     pub(crate) registration: [u8; 16],
     pub(crate) has_stable_address: bool,
-    planner_settings: &'static str,
+    planner_settings: &'static [(&'static str, &'static str)],
 }
 
 impl PostgresStore {
@@ -107,7 +113,7 @@ impl PostgresStore {
 
     /// The same store, for calling functions that have their own planner settings.
     pub(crate) fn without_planner_settings(&self) -> Self {
-        Self { planner_settings: "", ..self.clone() }
+        Self { planner_settings: &[], ..self.clone() }
     }
 
     /// Replaces the list of all roles that follows a "permission denied" error with advice for one
@@ -241,20 +247,25 @@ impl PostgresStore {
     /// Runs `statements` as a transaction of one round trip. They must be safe to repeat, and
     /// return rows only if they find work. The rows are in text format.
     pub(crate) async fn poll(&self, statements: &str) -> Result<Vec<PgRow>, StoreError> {
-        let settings = format!("{}; {}", limits(self.deadline), self.planner_settings);
-        self.poll_with(&settings, statements).await
+        self.poll_with(limits(self.deadline).with_all(self.planner_settings), statements).await
     }
 
     /// Like [`Self::poll`], without the planner settings, for a read by key or a function that has
     /// its own.
     pub(crate) async fn look_up(&self, query: &str) -> Result<Rows, StoreError> {
-        self.poll_with(&limits(self.deadline), query).await.map(Rows)
+        self.poll_with(limits(self.deadline), query).await.map(Rows)
     }
 
-    async fn poll_with(&self, settings: &str, statements: &str) -> Result<Vec<PgRow>, StoreError> {
+    async fn poll_with(
+        &self,
+        settings: LocalSettings,
+        statements: &str,
+    ) -> Result<Vec<PgRow>, StoreError> {
+        // sqlx reads only this text format of bytes.
+        let settings = settings.with("bytea_output", "hex");
         let mut retries = 0;
         loop {
-            match self.pool.poll(settings, statements).await {
+            match self.pool.poll(&settings, statements).await {
                 Ok(rows) => return Ok(rows),
                 Err(Fault::Again(_)) if retries < REPEATS => retries += 1,
                 Err(fault) => return Err(Box::pin(self.explain(fault)).await),
@@ -285,10 +296,10 @@ impl PostgresStore {
         self.pool.begin_with(deadline, &self.settings(deadline), first).await
     }
 
-    fn settings(&self, deadline: Duration) -> String {
-        let (limits, planner) = (limits(deadline), self.planner_settings);
-        let idle = server_timeout_millis(deadline);
-        format!("{limits}; SET LOCAL idle_in_transaction_session_timeout = {idle}; {planner}")
+    fn settings(&self, deadline: Duration) -> LocalSettings {
+        limits(deadline)
+            .with("idle_in_transaction_session_timeout", server_timeout_millis(deadline))
+            .with_all(self.planner_settings)
     }
 }
 
@@ -435,12 +446,12 @@ impl Tx {
     /// its own.
     pub(crate) async fn limit(&mut self) -> Result<(), sqlx::Error> {
         let left = self.deadline.saturating_duration_since(Instant::now());
-        self.simple(AssertSqlSafe(limits(left))).await
+        self.simple(AssertSqlSafe(limits(left).statement())).await
     }
 
     /// For the plain statements in a transaction of [`PostgresStore::without_planner_settings`].
     pub(crate) async fn apply_planner_settings(&mut self) -> Result<(), sqlx::Error> {
-        self.simple(PLANS).await
+        self.simple(AssertSqlSafe(LocalSettings::default().with_all(PLANS).statement())).await
     }
 
     /// Runs statements without parameters and discards their results.
@@ -465,11 +476,11 @@ fn server_timeout_millis(deadline: Duration) -> u128 {
     (deadline.as_millis() * 9 / 10).max(1)
 }
 
-fn limits(deadline: Duration) -> String {
+fn limits(deadline: Duration) -> LocalSettings {
     let limit = server_timeout_millis(deadline);
     // A wait for a lock ends a little sooner, so that it has its own SQLSTATE.
     let lock_limit = (limit * 9 / 10).max(1);
-    format!("SET LOCAL statement_timeout = {limit}; SET LOCAL lock_timeout = {lock_limit}")
+    LocalSettings::default().with("statement_timeout", limit).with("lock_timeout", lock_limit)
 }
 
 pub(crate) fn late() -> sqlx::Error {

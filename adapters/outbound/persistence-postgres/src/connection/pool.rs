@@ -11,7 +11,7 @@ use super::endpoint::Route;
 use super::hosts::{READ_ONLY, STANDBY, explain};
 use super::statements::{BACKEND, RESET, verify_backend, with_cache};
 use super::turns::Turns;
-use super::{Application, Hosts, RecentFirst};
+use super::{Application, Hosts, LocalSettings, RecentFirst};
 use crate::columns::Columns;
 use crate::errors::Fault;
 use crate::store::{Tx, late};
@@ -88,7 +88,7 @@ struct BeginRequest<'a> {
     is_own: bool,
     /// Whether to evaluate [`READ_ONLY_IN_CATALOG`] too.
     check_catalog: bool,
-    settings: &'a str,
+    settings: &'a LocalSettings,
     first: &'a str,
 }
 
@@ -196,8 +196,12 @@ impl Pool {
         }
     }
 
-    /// Begins a transaction that may last for `deadline`, and runs `settings` in it.
-    pub(crate) async fn begin(&self, deadline: Duration, settings: &str) -> Result<Tx, Fault> {
+    /// Begins a transaction that may last for `deadline`, and applies `settings` to it.
+    pub(crate) async fn begin(
+        &self,
+        deadline: Duration,
+        settings: &LocalSettings,
+    ) -> Result<Tx, Fault> {
         Ok(self.begin_with(deadline, settings, "").await?.0)
     }
 
@@ -206,7 +210,7 @@ impl Pool {
     pub(crate) async fn begin_with(
         &self,
         deadline: Duration,
-        settings: &str,
+        settings: &LocalSettings,
         first: &str,
     ) -> Result<(Tx, Vec<PgRow>), Fault> {
         self.start(Purpose::Transaction, deadline, settings, first).await
@@ -214,7 +218,11 @@ impl Pool {
 
     /// Runs and commits `statements` in one message, with the checks of [`Self::begin`]. They must
     /// return rows only if they find work.
-    pub(crate) async fn poll(&self, settings: &str, statements: &str) -> Result<Vec<PgRow>, Fault> {
+    pub(crate) async fn poll(
+        &self,
+        settings: &LocalSettings,
+        statements: &str,
+    ) -> Result<Vec<PgRow>, Fault> {
         let (tx, rows) = self.start(Purpose::Poll, self.deadline, settings, statements).await?;
         tx.release();
         if let Some(turns) = &self.turns {
@@ -248,7 +256,7 @@ impl Pool {
         &self,
         purpose: Purpose,
         deadline: Duration,
-        settings: &str,
+        settings: &LocalSettings,
         first: &str,
     ) -> Result<(Tx, Vec<PgRow>), Fault> {
         let check_catalog = self.renew_if_read_only();
@@ -465,14 +473,13 @@ async fn begin(
     // READ WRITE alone rules out a standby, so a poll reads the server's settings only if they can
     // change something.
     let inspects = prepares || check_catalog || hosts.rejects_read_only;
-    let inspection = if inspects {
-        format!(
-            "SELECT current_setting('default_transaction_read_only') = 'on' AS read_only, {catalog} AS in_catalog, {BACKEND};"
-        )
-    } else {
-        String::new()
-    };
-    let sql = format!("{reset}{start} {isolation} READ WRITE; {settings}; {inspection} {first}");
+    let mut select = settings.statement();
+    if inspects {
+        select += &format!(
+            ", current_setting('default_transaction_read_only') = 'on' AS read_only, {catalog} AS in_catalog, {BACKEND}"
+        );
+    }
+    let sql = format!("{reset}{start} {isolation} READ WRITE; {select}; {first}");
 
     // A new connection may reach the primary even at the same address, through DNS or a load
     // balancer.
@@ -485,12 +492,12 @@ async fn begin(
             _ => Fault::of_begin(error),
         }
     })?;
-    if !inspects {
-        return Ok((false, rows));
-    }
-
     let mut rows = rows.into_iter();
     let row = rows.next().ok_or(sqlx::Error::RowNotFound)?;
+    if !inspects {
+        return Ok((false, rows.collect()));
+    }
+
     let read_only: bool = Columns(&row).get("read_only")?;
     if hosts.rejects_read_only && read_only {
         return Err(demoted(READ_ONLY));

@@ -11,6 +11,7 @@
 use super::handle::{PooledHandler, PostgresInbox};
 use super::{erased, forgotten};
 use crate::columns::{from_row, scalar};
+use crate::connection::LocalSettings;
 use crate::errors::Fault;
 use crate::guard::{self, ABORTED, Ended, Guard};
 use crate::store::{self, late};
@@ -116,11 +117,9 @@ impl<'e> Batch<'e> {
         // Neither of the server's limits may end a handler before its own timeout does.
         let inbox = self.inbox;
         let limit = transaction_limit(self.inbox);
-        let settings = format!(
-            "SET LOCAL statement_timeout = {}; SET LOCAL idle_in_transaction_session_timeout = {}",
-            inbox.handler_timeout.as_millis(),
-            limit.as_millis()
-        );
+        let settings = LocalSettings::default()
+            .with("statement_timeout", inbox.handler_timeout.as_millis())
+            .with("idle_in_transaction_session_timeout", limit.as_millis());
 
         let first = match self.events {
             [event] if (inbox.may_commit)(event) => guard::TRANSACTION_ID,

@@ -76,14 +76,13 @@ pub(super) async fn fetch(
     };
 
     let max_events = requests.iter().map(|request| request.records).fold(MAX_EVENTS, u32::min);
-    let statements = format!(
-        "SET LOCAL bytea_output = hex; SELECT * \
-         FROM countersign.fetch_short_queue({}, {}, {}, {max_events}, {MAX_BYTES}) {filter}",
+    let query = format!(
+        "SELECT * FROM countersign.fetch_short_queue({}, {}, {}, {max_events}, {MAX_BYTES}) {filter}",
         scan_arguments(requests),
         integers(in_flight().map(|(lane, _)| lane)),
         integers(in_flight().map(|(_, position)| position)),
     );
-    Ok(decode(&store.without_planner_settings().poll(&statements).await?)?)
+    Ok(decode(&store.look_up(&query).await?.0)?)
 }
 
 fn decode(rows: &[PgRow]) -> Result<Option<Fetched>, Fault> {

@@ -14,6 +14,7 @@
 //! cancellations included.
 
 use crate::columns::{Columns, Rows};
+use crate::connection::LocalSettings;
 use crate::connection::Pool;
 use crate::errors::{Fault, Result};
 use crate::sessions::admission::Admission;
@@ -446,9 +447,9 @@ impl CommandQueue<HandlerTx> for PostgresSessions {
         // are the fallback that frees the transaction's locks if this process stops responding.
         let millis = limit.saturating_add(Duration::from_secs(1)).as_millis();
         let millis = i32::try_from(millis).unwrap_or(i32::MAX);
-        let settings = format!(
-            "SET LOCAL statement_timeout = {millis}; SET LOCAL idle_in_transaction_session_timeout = {millis}"
-        );
+        let settings = LocalSettings::default()
+            .with("statement_timeout", millis)
+            .with("idle_in_transaction_session_timeout", millis);
 
         let begun = async {
             let tx = self.handlers.begin(self.store.deadline, &settings).await?;

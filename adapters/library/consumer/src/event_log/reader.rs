@@ -4,6 +4,7 @@
 //! Invariant: the offsets of deleted events count as finished only once every record before them
 //! is.
 
+use super::watch::{Hint, Reading};
 use super::{Logs, PARTITION};
 use crate::attach::{GRACE, RETRY};
 use crate::error::ConsumerError;
@@ -48,7 +49,7 @@ impl Reader<'_> {
         let drained = Arc::new(Notify::new());
         let on_room = Arc::clone(&drained);
         self.shared.prefetcher.set(move || on_room.notify_one());
-        let _reading = self.logs.watch.start_reading(self.destination);
+        let reading = self.logs.watch.start_reading(self.destination);
 
         loop {
             self.record_progress(next);
@@ -57,9 +58,16 @@ impl Reader<'_> {
                 continue;
             }
 
-            let has_more = self.logs.watch.reaches(self.destination, next);
-            if timeout(IDLE_INTERVAL, has_more).await.is_ok() {
-                next = self.read_page(next).await;
+            let Ok(hint) = timeout(IDLE_INTERVAL, reading.hint(next)).await else {
+                continue;
+            };
+            let first = next;
+            next = self.read_page(&reading, first).await;
+
+            // If the log has nothing before its known end, that end is from before a failover. This
+            // will end the session, and until then the pause avoids a busy loop.
+            if next == first && hint == Hint::Behind {
+                Sleep.sleep(RETRY).await;
             }
         }
     }
@@ -97,7 +105,7 @@ impl Reader<'_> {
     }
 
     /// Adds a page to the buffer, and returns the offset after it. It retries until that succeeds.
-    async fn read_page(&self, first: i64) -> i64 {
+    async fn read_page(&self, reading: &Reading<'_>, first: i64) -> i64 {
         let Shared { share, status, failed, .. } = self.shared;
         let bytes = share.fetch_bytes();
         let records = u32::try_from(bytes / SMALL_RECORD_BYTES).unwrap_or(u32::MAX);
@@ -119,6 +127,12 @@ impl Reader<'_> {
             Sleep.sleep(RETRY).await;
         };
         status.fetched(PARTITION);
+        if page.next == first {
+            return first;
+        }
+
+        let page_bytes: usize = page.records.iter().map(|record| record.value.len()).sum();
+        reading.found(page.next, page.next - first >= i64::from(records) || page_bytes >= bytes);
 
         // A log is never recreated, so its records wait for no identity check.
         for record in page.records {
@@ -132,12 +146,6 @@ impl Reader<'_> {
             );
         }
         self.ready.notify_one();
-
-        // An empty page means that the polled end is from before a failover. That will end the
-        // session, and until then the pause avoids a busy loop.
-        if page.next == first {
-            Sleep.sleep(RETRY).await;
-        }
         page.next
     }
 }

@@ -2,7 +2,7 @@
 //! destination's events in PostgreSQL, in place of a broker's topic.
 //!
 //! It polls quickly only while this process reads a log that another one writes. Its own relay
-//! tells it of each write.
+//! tells the readers of each write, and they report the end that they have found.
 //!
 //! Invariant: an end is reported only while it is recent, so a database that does not answer never
 //! looks like a log without new events.
@@ -15,12 +15,13 @@ use application_core::inbox::consume::chain;
 use application_core::inbox::ports::EventLog;
 use application_core::relay::{FastPolls, Observation, RelayObserver};
 use application_core::watchdog::Liveness;
-use std::sync::Mutex;
+use domain_core::lane::Lane;
+use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 use tokio::sync::{Notify, watch};
 use tokio::time::timeout;
 
-/// The interval after a minute without events. It equals the relay's.
+/// The interval after a minute without events.
 const IDLE_INTERVAL: Duration = Duration::from_millis(120);
 /// The interval while no reader depends on the poll to find events.
 const SLOW_INTERVAL: Duration = Duration::from_secs(1);
@@ -39,24 +40,50 @@ pub struct LogWatch {
     latest: watch::Sender<Poll>,
     /// Starts the next poll at once.
     wake_up: Notify,
-    /// The destinations of which this process's relay has a lane.
-    written_here: Mutex<Vec<String>>,
-    /// The destination of each reader in this process.
-    read_here: Mutex<Vec<String>>,
+    /// The lanes of this process's relay.
+    written_here: Mutex<Vec<Lane>>,
+    /// The destination of each reader in this process, and the signal that its log has grown.
+    read_here: Mutex<Vec<(String, Arc<Notify>)>>,
 }
 
 /// Counts as a reader of a log until it is dropped.
 pub(super) struct Reading<'a> {
     watch: &'a LogWatch,
     destination: &'a str,
+    has_grown: Arc<Notify>,
+}
+
+/// The reason to read a log.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum Hint {
+    /// A write may have added events since the last read.
+    Written,
+    /// The log's known end is beyond the reader.
+    Behind,
+}
+
+impl Reading<'_> {
+    /// Completes once the log may have an event at `offset`.
+    pub(super) async fn hint(&self, offset: i64) -> Hint {
+        tokio::select! {
+            biased;
+            () = self.has_grown.notified() => Hint::Written,
+            () = self.watch.reaches(self.destination, offset) => Hint::Behind,
+        }
+    }
+
+    /// Reports the offset after a page of events. If the page `is_full`, the log may go on.
+    pub(super) fn found(&self, next: i64, is_full: bool) {
+        self.watch.extend(self.destination, next);
+        if is_full {
+            self.has_grown.notify_one();
+        }
+    }
 }
 
 impl Drop for Reading<'_> {
     fn drop(&mut self) {
-        let mut read_here = lock(&self.watch.read_here);
-        if let Some(index) = read_here.iter().position(|name| name == self.destination) {
-            read_here.swap_remove(index);
-        }
+        lock(&self.watch.read_here).retain(|(_, signal)| !Arc::ptr_eq(signal, &self.has_grown));
     }
 }
 
@@ -117,14 +144,48 @@ impl LogWatch {
     }
 
     pub(super) fn start_reading<'a>(&'a self, destination: &'a str) -> Reading<'a> {
-        lock(&self.read_here).push(destination.to_owned());
+        let has_grown = Arc::new(Notify::new());
+        lock(&self.read_here).push((destination.to_owned(), Arc::clone(&has_grown)));
         self.wake_up.notify_one();
-        Reading { watch: self, destination }
+        Reading { watch: self, destination, has_grown }
     }
 
     fn awaits_another_process(&self) -> bool {
         let written_here = lock(&self.written_here);
-        lock(&self.read_here).iter().any(|name| !written_here.contains(name))
+        let is_written = |name| written_here.iter().any(|lane| lane.destination.as_str() == name);
+        lock(&self.read_here).iter().any(|(name, _)| !is_written(name))
+    }
+
+    /// Wakes the readers of the log that a lane has written. Returns `false` for an unknown lane.
+    fn wake_readers(&self, number: i32) -> bool {
+        let written_here = lock(&self.written_here);
+        let Some(lane) = written_here.iter().find(|lane| lane.number == number) else {
+            return false;
+        };
+
+        for (name, has_grown) in &*lock(&self.read_here) {
+            if name == lane.destination.as_str() {
+                has_grown.notify_one();
+            }
+        }
+        true
+    }
+
+    /// Raises a log's end to one that a reader has seen. That does not make the last poll more recent.
+    fn extend(&self, destination: &str, seen: i64) {
+        self.latest.send_if_modified(|latest| match (latest, self.place_of(destination)) {
+            (Poll::Read { ends, .. }, Some(place))
+                if ends.get(place).is_some_and(|end| *end < seen) =>
+            {
+                ends[place] = seen;
+                true
+            }
+            _ => false,
+        });
+    }
+
+    fn place_of(&self, destination: &str) -> Option<usize> {
+        self.destinations.binary_search_by(|name| name.as_str().cmp(destination)).ok()
     }
 
     /// Stores a poll's result, and returns whether any end has changed.
@@ -146,7 +207,7 @@ impl LogWatch {
     }
 
     /// Completes once the log has an event at `offset` or later.
-    pub(super) async fn reaches(&self, destination: &str, offset: i64) {
+    async fn reaches(&self, destination: &str, offset: i64) {
         let has_more = |poll: &Poll| self.end_in(poll, destination).is_ok_and(|end| end > offset);
         drop(self.latest.subscribe().wait_for(has_more).await);
     }
@@ -154,9 +215,7 @@ impl LogWatch {
     fn end_in(&self, poll: &Poll, destination: &str) -> Result<i64, SourceError> {
         let cause = match poll {
             Poll::Read { ends, valid_until } if Instant::now() < *valid_until => {
-                let place =
-                    self.destinations.binary_search_by(|name| name.as_str().cmp(destination));
-                match place.ok().and_then(|place| ends.get(place)) {
+                match self.place_of(destination).and_then(|place| ends.get(place)) {
                     Some(end) => return Ok(*end),
                     None => "this process does not poll it",
                 }
@@ -168,15 +227,12 @@ impl LogWatch {
     }
 }
 
-/// Polls at once when this process's relay has published events, or its lanes have changed.
+/// Follows the writes of this process's relay, and polls at once when its lanes have changed.
 impl RelayObserver for LogWatch {
     fn observe(&self, observation: Observation) {
         match observation {
-            Observation::Recorded { .. } => {}
-            Observation::Lanes(lanes) => {
-                let destinations = lanes.iter().map(|lane| lane.destination.to_string());
-                *lock(&self.written_here) = destinations.collect();
-            }
+            Observation::Recorded { lane, .. } if !self.wake_readers(lane) => {}
+            Observation::Lanes(lanes) => *lock(&self.written_here) = lanes,
             _ => return,
         }
         self.wake_up.notify_one();
@@ -186,7 +242,17 @@ impl RelayObserver for LogWatch {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use domain_core::lane::Lane;
+    use application_core::relay::Times;
+    use std::pin::pin;
+    use std::task::{self, Context, Waker};
+
+    /// A future's result, unless it would wait.
+    fn at_once<T>(future: impl Future<Output = T>) -> Option<T> {
+        match pin!(future).poll(&mut Context::from_waker(Waker::noop())) {
+            task::Poll::Ready(value) => Some(value),
+            task::Poll::Pending => None,
+        }
+    }
 
     #[test]
     fn polls_quickly_only_while_it_reads_a_log_that_another_process_writes() {
@@ -203,5 +269,27 @@ mod tests {
 
         watch.observe(Observation::Lanes(Vec::new()));
         assert!(watch.awaits_another_process());
+    }
+
+    #[test]
+    fn a_write_of_this_process_wakes_its_readers_without_a_poll() {
+        let watch = LogWatch::new(vec!["mail".to_owned(), "shop".to_owned()], None);
+        let destination = "shop".parse().expect("a destination");
+        watch.observe(Observation::Lanes(vec![Lane { number: 1, destination, partition: 0 }]));
+        let (mail, shop) = (watch.start_reading("mail"), watch.start_reading("shop"));
+        at_once(watch.wake_up.notified()).expect("a new reader starts a poll");
+        watch.update(vec![0, 0]);
+
+        watch.observe(Observation::Recorded { lane: 1, events: 9, times: Times::default() });
+        assert_eq!(at_once(watch.wake_up.notified()), None);
+        assert_eq!(at_once(mail.hint(0)), None);
+        assert_eq!(at_once(shop.hint(0)), Some(Hint::Written));
+
+        // Only a full page leads to another read.
+        shop.found(8, true);
+        assert_eq!(at_once(shop.hint(8)), Some(Hint::Written));
+        shop.found(9, false);
+        assert_eq!(at_once(shop.hint(9)), None);
+        assert_eq!(watch.end_in(&watch.latest.borrow(), "shop").ok(), Some(9));
     }
 }

@@ -95,19 +95,15 @@ impl EventLog for PostgresStore {
         first: i64,
         limit: ReadLimit,
     ) -> Result<LogPage, StoreError> {
-        let read = || {
-            sqlx::query("SELECT * FROM countersign.read_log($1, $2, $3, $4)")
-                .bind(destination)
-                .bind(first)
-                .bind(i32::try_from(limit.records).unwrap_or(i32::MAX))
-                .bind(i64::try_from(limit.bytes).unwrap_or(i64::MAX))
-        };
+        // Literals let it take one round trip.
+        let read = format!(
+            "SELECT * FROM countersign.read_log({}, {first}, {}, {})",
+            text(destination),
+            i32::try_from(limit.records).unwrap_or(i32::MAX),
+            i64::try_from(limit.bytes).unwrap_or(i64::MAX),
+        );
         let topic: Arc<str> = LogTopic { destination }.to_string().into();
-        let entries = self
-            .without_planner_settings()
-            .run_query(read)
-            .await?
-            .each(|row| entry(&topic, row))?;
+        let entries = self.look_up(&read).await?.each(|row| entry(&topic, row))?;
 
         let next = entries.last().map_or(first, |(offset, _)| offset + 1);
         let records = entries.into_iter().filter_map(|(_, record)| record).collect();

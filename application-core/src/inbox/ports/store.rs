@@ -36,6 +36,10 @@ pub trait Inbox: Send + Sync {
         info: AttemptInfo,
     ) -> Result<Answer, FailedAttempt>;
 
+    /// Says whether further records wait for the attempts in flight. While none does, an inbox that
+    /// polls for the outcomes of attempts MAY do so less often.
+    fn set_backlog(&self, _has_backlog: bool) {}
+
     /// Stores a failed record and blocks its key until an operator retries or skips it. If the
     /// record is already stored, its failure is replaced.
     async fn hold(&self, record: &Record, failure: &Trouble) -> Result<HoldOutcome, StoreError>;

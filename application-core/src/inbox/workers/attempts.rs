@@ -18,6 +18,9 @@ use std::time::Duration;
 
 /// The most events that are offered in one call.
 const LARGEST_OFFER: usize = 256;
+/// The limits of the time between two polls for outcomes.
+const SHORTEST_POLL: Duration = Duration::from_millis(1);
+const LONGEST_POLL: Duration = Duration::from_millis(100);
 
 pub(super) type Outcome = Result<Answer, FailedAttempt>;
 
@@ -30,10 +33,13 @@ pub(super) struct Attempts {
     leader: Option<u64>,
     pub(super) suspects: Suspects,
     /// Whether the next call is an offer.
-    pub(super) has_just_collected: bool,
+    pub(super) has_just_polled: bool,
     /// Whether an attempt has arrived since the last offer began.
     pub(super) has_new: bool,
-    pub(super) changed_at: MonotonicInstant,
+    /// Whether further events wait for these attempts to end.
+    pub(super) has_backlog: bool,
+    changed_at: MonotonicInstant,
+    polled_at: MonotonicInstant,
 }
 
 pub(super) struct Attempt {
@@ -61,9 +67,11 @@ impl Attempts {
             arrivals: 0,
             leader: None,
             suspects: Suspects::new(timeout, now),
-            has_just_collected: false,
+            has_just_polled: false,
             has_new: false,
+            has_backlog: true,
             changed_at: now,
+            polled_at: now,
         }
     }
 
@@ -110,6 +118,29 @@ impl Attempts {
         Poll::Pending
     }
 
+    /// Whether an event or a suspect waits for an outcome.
+    fn is_urgent(&self) -> bool {
+        self.has_backlog || self.open.values().any(|one| matches!(one.stage, Stage::Waiting(_)))
+    }
+
+    /// The time until the next poll. An urgent one waits a quarter of the time since the last change.
+    pub(super) fn pause(&self, now: MonotonicInstant) -> Duration {
+        if self.is_urgent() {
+            (self.changed_at.until(now) / 4).clamp(SHORTEST_POLL, LONGEST_POLL)
+        } else {
+            now.until(self.polled_at.plus(LONGEST_POLL))
+        }
+    }
+
+    /// Returns whether a poll is due, and if so notes its time.
+    pub(super) fn start_poll(&mut self, now: MonotonicInstant) -> bool {
+        let is_due = self.is_urgent() || self.pause(now).is_zero();
+        if is_due {
+            self.polled_at = now;
+        }
+        is_due
+    }
+
     /// The numbers of the attempts that have a request, and their events with it.
     pub(super) fn offered(&self) -> (Vec<u64>, Vec<(Arc<Received>, OpenRequest)>) {
         let offered = self.open.iter().filter_map(|(number, attempt)| match &attempt.stage {
@@ -121,7 +152,7 @@ impl Attempts {
 
     /// The numbers of the attempts that need a request, and their events.
     pub(super) fn start_offering(&mut self) -> (Vec<u64>, Vec<(Arc<Received>, AttemptInfo)>) {
-        (self.has_just_collected, self.has_new) = (false, false);
+        (self.has_just_polled, self.has_new) = (false, false);
         let needs_request =
             |attempt: &Attempt| matches!(attempt.stage, Stage::Unoffered | Stage::Gone);
         if !self.open.values().any(needs_request) {

@@ -20,10 +20,6 @@ use std::future::poll_fn;
 use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::Duration;
 
-/// The limits of the time between two polls, which is a quarter of the time since the last change.
-const SHORTEST_POLL: Duration = Duration::from_millis(1);
-const LONGEST_POLL: Duration = Duration::from_millis(100);
-
 /// One consumer's attempts in this process.
 pub struct WorkerDelivery {
     workers: Arc<dyn Workers>,
@@ -33,8 +29,8 @@ pub struct WorkerDelivery {
     timer: Arc<dyn Timer>,
     observer: Option<Arc<dyn Observer>>,
     attempts: Mutex<Attempts>,
-    /// Raised for each new attempt.
-    arrived: Signal,
+    /// Raised for each new attempt, and when a backlog begins.
+    has_work: Signal,
 }
 
 /// An attempt's place among the others. Dropping it cancels the attempt, whose offer then expires
@@ -66,7 +62,7 @@ impl WorkerDelivery {
             timer,
             observer: None,
             attempts,
-            arrived: Signal::default(),
+            has_work: Signal::default(),
         }
     }
 
@@ -100,13 +96,13 @@ impl WorkerDelivery {
         info: AttemptInfo,
     ) -> Result<Answer, FailedAttempt> {
         let ticket = Ticket { delivery: self, number: self.attempts().enter(event, info) };
-        self.arrived.raise();
+        self.has_work.raise();
 
         let outcome = loop {
             match self.outcome_or_lead(&ticket).await {
                 Some(outcome) => break outcome,
-                None if self.attempts().has_just_collected => self.offer(store).await,
-                None => self.collect(store).await,
+                None if self.attempts().has_just_polled => self.offer(store).await,
+                None => self.poll(store).await,
             }
         };
         if matches!(outcome, Ok(Answer::Applied)) {
@@ -115,20 +111,36 @@ impl WorkerDelivery {
         outcome
     }
 
+    /// Says whether further events wait for the attempts in flight. Only then are their outcomes
+    /// polled quickly.
+    pub fn set_backlog(&self, has_backlog: bool) {
+        let had_backlog = std::mem::replace(&mut self.attempts().has_backlog, has_backlog);
+        if has_backlog && !had_backlog {
+            self.has_work.raise();
+        }
+    }
+
     /// Waits for the attempt's outcome. Returns `None` if it is the leader instead.
     async fn outcome_or_lead(&self, ticket: &Ticket<'_>) -> Option<Outcome> {
         poll_fn(|context| self.attempts().poll(ticket.number, context)).await
     }
 
-    /// Waits for the next poll or a new attempt, and then finds the requests that have ended.
-    async fn collect(&self, store: &dyn RequestStore) {
-        let arrivals = self.arrived.count();
+    /// Waits for the next poll or for new work, and then polls if that is due.
+    async fn poll(&self, store: &dyn RequestStore) {
+        let signals = self.has_work.count();
         if !self.attempts().has_new {
-            let quiet = self.attempts().changed_at.until(self.clock.now());
-            let pause = (quiet / 4).clamp(SHORTEST_POLL, LONGEST_POLL);
-            select(self.arrived.changed(arrivals), self.timer.sleep(pause)).await;
+            let pause = self.attempts().pause(self.clock.now());
+            select(self.has_work.changed(signals), self.timer.sleep(pause)).await;
         }
 
+        if self.attempts().start_poll(self.clock.now()) {
+            self.collect(store).await;
+        }
+        self.attempts().has_just_polled = true;
+    }
+
+    /// Finds the requests that have ended, and gives the next suspect its turn.
+    async fn collect(&self, store: &dyn RequestStore) {
         let (numbers, requests) = self.attempts().offered();
         if !requests.is_empty() {
             let ends = store.collect(&requests).await;
@@ -146,9 +158,7 @@ impl WorkerDelivery {
             None => false,
         };
 
-        let mut attempts = self.attempts();
-        attempts.start_suspects(is_running, self.clock.now());
-        attempts.has_just_collected = true;
+        self.attempts().start_suspects(is_running, self.clock.now());
     }
 
     /// Offers the events that have no request.

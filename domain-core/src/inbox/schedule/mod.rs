@@ -199,6 +199,16 @@ impl<T> Scheduler<T> {
             && self.has_free_slot()
     }
 
+    /// Whether a record waits for its turn, here or outside a full buffer.
+    pub fn has_backlog(&self) -> bool {
+        self.partitions.iter().any(|(assignment, partition)| {
+            let buffered: usize = partition.buffered.iter().map(|(records, _)| records).sum();
+            buffered > partition.starts.len()
+                || partition.is_crowded
+                || self.room(*assignment, Origin::Fetched) == 0
+        })
+    }
+
     /// The bytes of the partition's records from this origin that are queued or in flight.
     pub fn bytes(&self, assignment: Assignment, origin: Origin) -> usize {
         let (_, bytes) = self.partitions[&assignment].buffered[origin as usize];

@@ -71,6 +71,12 @@ impl Inbox for PostgresInbox {
         }
     }
 
+    fn set_backlog(&self, has_backlog: bool) {
+        if let Delivery::Workers(workers) = &self.delivery {
+            workers.set_backlog(has_backlog);
+        }
+    }
+
     async fn hold(&self, record: &Record, failure: &Trouble) -> Result<HoldOutcome, StoreError> {
         self.store.run(async |tx| holds::hold(tx, self.owner(), record, failure).await).await
     }

@@ -69,6 +69,10 @@ impl Inbox for TracedInbox {
         applied
     }
 
+    fn set_backlog(&self, has_backlog: bool) {
+        self.inbox.set_backlog(has_backlog);
+    }
+
     async fn hold(&self, record: &Record, failure: &Trouble) -> Result<HoldOutcome, StoreError> {
         self.inbox.hold(record, failure).await
     }

@@ -64,6 +64,24 @@ fn events_without_a_handler_do_not_delay_the_others() {
 }
 
 #[test]
+fn polls_for_outcomes_quickly_only_while_an_event_waits_for_one() {
+    // Twenty events a second for five seconds, whose handlers end before the worker's next claim.
+    let polls_with = |keys| {
+        let traffic = Traffic { events: 100, keys, interval: SECOND / 20 };
+        let workers = vec![worker(from(Duration::ZERO))];
+        let mut plan =
+            Plan { workers, latency: Duration::ZERO, ..plan(traffic, accepts_everything()) };
+        plan.policy.attempt_timeout = Some(Duration::from_mins(15));
+
+        let history = run_expecting_accepted(0, plan, 100);
+        history.polls as f64 / last_accepted(&history).as_secs_f64()
+    };
+
+    assert!(polls_with(100) < 12.0, "{} polls a second", polls_with(100));
+    assert!(polls_with(1) > 30.0, "{} polls a second", polls_with(1));
+}
+
+#[test]
 fn a_killed_workers_events_are_applied_within_twenty_seconds() {
     let killed_at = SECOND / 5;
     for seed in SEEDS {

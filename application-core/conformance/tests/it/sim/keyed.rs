@@ -90,6 +90,8 @@ pub(crate) struct History {
     pub(crate) holds: usize,
     /// How often an event was offered to workers.
     pub(crate) offers: usize,
+    /// How often the outcomes of the offers were polled.
+    pub(crate) polls: usize,
     /// The reasons that partitions gave for waiting.
     pub(crate) pauses: BTreeSet<String>,
     /// The partitions that are reported as stalled at the end.
@@ -323,6 +325,12 @@ impl Feed for Partition {
 
 #[async_trait::async_trait]
 impl Inbox for Simulation {
+    fn set_backlog(&self, has_backlog: bool) {
+        if let Some(delivery) = &*self.delivery.lock().expect("no task panicked") {
+            delivery.set_backlog(has_backlog);
+        }
+    }
+
     async fn attempt(
         &self,
         event: &Arc<Received>,

@@ -308,6 +308,7 @@ impl Run<'_> {
         let reads_ahead = !self.draining && shared.scheduler.should_read_ahead(self.assignment);
         let load = (!self.draining && self.load.is_none()).then_some(self.next_load);
         let dispatch = shared.next_deadline();
+        keyed.consume.inbox.set_backlog(shared.scheduler.has_backlog());
         drop(shared);
 
         if let Some(offset) = offset {

@@ -199,6 +199,7 @@ impl RequestStore for Simulation {
         &self,
         requests: &[(Arc<Received>, OpenRequest)],
     ) -> Result<Vec<Option<EndedRequest>>, StoreError> {
+        self.history().polls += 1;
         let ends = requests.iter().map(|(_, request)| self.collect_one(token_of(request)));
         let ends = ends.map(|end| Some(EndedRequest { end: end?, handler_time: None })).collect();
         // A process that is killed here loses the results.

@@ -15,7 +15,7 @@
 //!
 //! Invariant: the cadence only delays cycles. It never changes what is sent or recorded.
 
-use super::fast_polls::{BUSY_TICK, FastPolls, LIGHT_TICK};
+use super::fast_polls::{BUSY_TICK, FastPolls, LIGHT_TICK, LONGEST_TICK};
 use domain_core::instant::MonotonicInstant;
 use std::collections::VecDeque;
 use std::time::Duration;
@@ -27,11 +27,8 @@ const APPENDING_JOB_TICK: Duration = Duration::from_millis(14);
 const CYCLES_PER_TICK: u32 = 3;
 /// A cycle with work takes one round trip to fetch, and two to write.
 const ROUND_TRIPS: u32 = 3;
-/// The tick after an empty cycle may exceed `LIGHT_TICK` after this long without work.
-const QUIET_AFTER: Duration = Duration::from_secs(1);
-const QUIET_TICK: Duration = Duration::from_millis(120);
 /// Each millisecond by which a typical cycle exceeds the fastest one and at least this margin adds
-/// `SLOW_FACTOR` milliseconds to the tick, up to `QUIET_TICK`.
+/// `SLOW_FACTOR` milliseconds to the tick, up to `LONGEST_TICK`.
 const SLOW_MARGIN: Duration = Duration::from_millis(6);
 const SLOW_FACTOR: u32 = 8;
 /// How many cycles are compared.
@@ -53,16 +50,15 @@ pub enum Polling {
     /// Polls at [`Settings::poll_interval`](super::Settings::poll_interval), and sends and records
     /// events at once.
     Fixed,
-    /// Starts a cycle 8 to 22 ms after one with work, and 4 ms after an empty one. It slows to as
-    /// much as 120 ms when the outbox is idle or the database is busy. This costs the database far
-    /// less than a short fixed interval.
+    /// Starts a cycle 8 to 22 ms after one with work, and 4 ms after an empty one. It slows to
+    /// 22 ms when the outbox is idle, and to as much as 120 ms when the database is busy. This costs
+    /// the database far less than a short fixed interval.
     Adaptive,
 }
 
 #[derive(Default)]
 pub(super) struct Cadence {
     pub(super) fast_polls: FastPolls,
-    last_work: Option<MonotonicInstant>,
     /// The durations of the latest cycles that sent events.
     /// Other cycles have fewer round trips, and are not comparable.
     samples: VecDeque<Duration>,
@@ -101,16 +97,12 @@ impl Cadence {
             self.extra = Duration::ZERO;
         }
 
-        let last_work = self.last_work.filter(|_| !worked).unwrap_or(started);
-        self.last_work = Some(last_work);
         let tick = if worked {
             self.tick_after_work() + self.extra
-        } else if last_work.until(started) < QUIET_AFTER {
-            self.fast_polls.interval(started, LIGHT_TICK)
         } else {
-            self.fast_polls.interval(started, QUIET_TICK)
+            self.fast_polls.interval(started, LIGHT_TICK)
         };
-        started.plus(tick.min(QUIET_TICK))
+        started.plus(tick.min(LONGEST_TICK))
     }
 
     fn tick_after_work(&self) -> Duration {
@@ -124,7 +116,7 @@ impl Cadence {
 
     /// The earliest start of the next cycle, so that wake-ups add no load to a busy database.
     pub(super) fn earliest(&self, started: MonotonicInstant) -> MonotonicInstant {
-        started.plus(QUIET_TICK.min(self.extra))
+        started.plus(LONGEST_TICK.min(self.extra))
     }
 }
 
@@ -140,30 +132,19 @@ mod tests {
     const OVERLOADED: &[u64] = &[20, 300, 500];
 
     #[test]
-    fn slows_down_after_a_quiet_second_and_recovers_at_once() {
-        let mut cadence = Cadence::default();
-        let mut gap = |millis, worked| {
-            let started = MonotonicInstant::since_origin(Duration::from_millis(millis));
-            started.until(cadence.next(started, worked))
-        };
-        // The quiet second counts from the first cycle, which starts at 5,000 ms.
-        assert_eq!(gap(5_000, EMPTY), LIGHT_TICK);
-        assert_eq!(gap(5_999, EMPTY), LIGHT_TICK);
-        assert_eq!(gap(6_000, EMPTY), QUIET_TICK);
-        // Work starts it again.
-        assert_eq!(gap(60_000, WORKED), BUSY_TICK);
-        assert_eq!(gap(60_999, EMPTY), LIGHT_TICK);
-    }
-
-    #[test]
-    fn stays_fast_for_a_minute_after_an_acknowledged_event() {
+    fn an_idle_relay_polls_at_the_light_tick_unless_its_polls_are_slow() {
         let mut cadence = Cadence::default();
         let at = |millis| MonotonicInstant::since_origin(Duration::from_millis(millis));
         cadence.fast_polls.record_event(at(0));
         cadence.fast_polls.record_empty_poll(Duration::ZERO);
-        for (millis, tick) in [(0, EMPTY_TICK), (59_999, LIGHT_TICK), (60_000, QUIET_TICK)] {
+        for (millis, tick) in [(0, EMPTY_TICK), (59_999, LIGHT_TICK), (3_600_000, LIGHT_TICK)] {
             assert_eq!(at(millis).until(cadence.next(at(millis), EMPTY)), tick);
         }
+
+        // Dead rows make each poll take 50 ms.
+        (0..2).for_each(|_| cadence.fast_polls.record_empty_poll(Duration::from_millis(50)));
+        let later = at(3_600_100);
+        assert_eq!(later.until(cadence.next(later, EMPTY)), LONGEST_TICK);
     }
 
     #[test]
@@ -195,7 +176,7 @@ mod tests {
             tick_after(cadence, &[6, 17, 40], 100),
             LIGHT_TICK + Duration::from_millis(5) * SLOW_FACTOR
         );
-        assert_eq!(tick_after(cadence, OVERLOADED, 100), QUIET_TICK);
+        assert_eq!(tick_after(cadence, OVERLOADED, 100), LONGEST_TICK);
         assert_eq!(tick_after(cadence, &[2], SAMPLES), BUSY_TICK);
     }
 
@@ -217,8 +198,8 @@ mod tests {
         assert_eq!(tick_after(cadence, &[2], 100), APPENDING_JOB_TICK + WAKE_UP_GRACE);
         assert_eq!(cadence.earliest(started), started);
 
-        assert_eq!(tick_after(cadence, OVERLOADED, 100), QUIET_TICK);
-        assert_eq!(cadence.earliest(started), started.plus(QUIET_TICK));
+        assert_eq!(tick_after(cadence, OVERLOADED, 100), LONGEST_TICK);
+        assert_eq!(cadence.earliest(started), started.plus(LONGEST_TICK));
     }
 
     #[test]
@@ -242,12 +223,12 @@ mod tests {
     fn recovers_from_a_burst_after_two_fast_cycles_or_an_empty_one() {
         let cadence = &mut Cadence::default();
         // After 99 cycles, the last is the pattern's slowest. One fast cycle is then not enough.
-        assert_eq!(tick_after(cadence, OVERLOADED, 99), QUIET_TICK);
-        assert_eq!(tick_after(cadence, &[2], 1), QUIET_TICK);
+        assert_eq!(tick_after(cadence, OVERLOADED, 99), LONGEST_TICK);
+        assert_eq!(tick_after(cadence, &[2], 1), LONGEST_TICK);
         assert_eq!(tick_after(cadence, &[2], 1), BUSY_TICK);
 
         // It is enough after an empty cycle, which discards the samples.
-        assert_eq!(tick_after(cadence, OVERLOADED, 99), QUIET_TICK);
+        assert_eq!(tick_after(cadence, OVERLOADED, 99), LONGEST_TICK);
         cadence.next(MonotonicInstant::since_origin(Duration::ZERO), EMPTY);
         assert_eq!(tick_after(cadence, &[2], 1), BUSY_TICK);
     }

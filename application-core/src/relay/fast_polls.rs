@@ -13,6 +13,8 @@ pub(super) const BUSY_TICK: Duration = Duration::from_millis(8);
 pub(super) const EMPTY_TICK: Duration = Duration::from_millis(4);
 /// The longest interval that silence causes within the fast minute.
 pub(super) const LIGHT_TICK: Duration = Duration::from_millis(22);
+/// The longest interval that a slow database causes.
+pub(super) const LONGEST_TICK: Duration = Duration::from_millis(120);
 /// The silence so far is this many times the interval.
 const SILENCE_FACTOR: u32 = 500;
 const FAST_FOR: Duration = Duration::from_mins(1);
@@ -64,17 +66,15 @@ impl FastPolls {
         self.silence(now).is_none() || (self.is_drained && is_nearby)
     }
 
-    /// The time between two polls. It is `idle` outside the fast minute, and never longer.
+    /// The time between two polls. It is `idle` outside the fast minute, unless the polls are slow.
     pub fn interval(&self, now: MonotonicInstant, idle: Duration) -> Duration {
-        let Some(silence) = self.silence(now) else {
-            return idle;
-        };
         let shortest = if self.is_drained { EMPTY_TICK } else { BUSY_TICK };
-        let tick = (silence / SILENCE_FACTOR).clamp(shortest, LIGHT_TICK);
+        let after = |silence: Duration| (silence / SILENCE_FACTOR).clamp(shortest, LIGHT_TICK);
+        let tick = self.silence(now).map_or(idle, after);
 
         let typical = self.latest[0].min(self.latest[1]);
         let excess = typical.saturating_sub(self.fastest.unwrap_or(typical));
-        (excess * SLOW_FACTOR).max(tick).min(idle)
+        (excess * SLOW_FACTOR).min(LONGEST_TICK).max(tick)
     }
 
     /// The time since the last event, within the fast minute.
@@ -108,7 +108,7 @@ mod tests {
             // Dead rows: the shorter of the last two polls takes 19, so 5 * (19 - 9).
             (19, 50),
             (90, 50),
-            // Many dead rows: `IDLE` is the limit.
+            // Many dead rows: `LONGEST_TICK` is the limit.
             (90, 120),
             // A vacuum has removed them.
             (9, 4),

@@ -8,7 +8,8 @@
 //! that it can send to. A fetch may *prefetch* references to further events, which are its `rest`.
 //! `liveness.call` awaits a call, and shows the watchdog that the worker is not hung.
 //!
-//! Invariant: nothing is sent here. Each decision is queued, and stored before it takes effect.
+//! Invariant: each decision is queued, and stored before it takes effect. Only a log's batch is
+//! passed to the broker port here, because that publishes nothing until it is settled.
 
 use super::write::{Commit, FollowUp, Prepared};
 use super::{FailedEvent, Observation, RENEWALS_PER_LEASE, Worker};

@@ -268,6 +268,7 @@
         <configuration>
           <workingDirectory>${project.basedir}/../..</workingDirectory>
           <systemPropertyVariables>
+            <spring.version>${spring.version}</spring.version>
             <countersign.jar>${project.build.directory}/${project.build.finalName}.jar</countersign.jar>
           </systemPropertyVariables>
         </configuration>

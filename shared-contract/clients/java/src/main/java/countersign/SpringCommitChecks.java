@@ -50,6 +50,11 @@ final class SpringCommitChecks {
         });
     }
 
+    /**
+     * Spring has no public hook for this: neither {@code TransactionSynchronization} nor {@code TransactionExecutionListener} gets
+     * the method's exception, and {@code MethodRollbackEvent} is published only for a rollback. If a release renames these
+     * methods, the check refuses nothing, so test-extended.sh runs it on each supported version.
+     */
     private static boolean commitsAfterException() {
         return StackWalker.getInstance().walk(frames -> frames.map(StackFrame::getMethodName)
                 .dropWhile(method -> !method.equals("processCommit")).skip(1).dropWhile("commit"::equals)

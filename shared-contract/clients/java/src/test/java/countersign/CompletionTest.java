@@ -213,6 +213,12 @@ class CompletionTest {
         database.assertCommitted(List.of(), List.of(1));
     }
 
+    /** test-extended.sh repeats this class for each supported version, which another dependency could override. */
+    @Test
+    void runsOnTheRequestedVersionOfSpring() {
+        assertEquals(System.getProperty("spring.version"), TransactionTemplate.class.getPackage().getImplementationVersion());
+    }
+
     @Test
     void aCheckedExceptionDoesNotCommitAReceipt() {
         Callable<?> receiveAndFail = () -> {

@@ -81,7 +81,7 @@ fn collect_sources(root: &Path, folder: &Path, sources: &mut Vec<PathBuf>) -> io
         if UNRELEASED.contains(&name.as_str()) || name.ends_with(".md") {
             continue;
         }
-        if is_crate {
+        if is_crate && !root.join(&path).join("Cargo.toml").exists() {
             sources.push(path);
         } else {
             collect_sources(root, &path, sources)?;

@@ -1,4 +1,5 @@
-//! Ports and use cases of the outbox and the inbox.
+//! Ports and use cases of the outbox and the inbox. NATS operations and command sessions have
+//! crates of their own, in `nats/` and `sessions/`.
 //!
 //! Invariant: this crate knows no driver, no framework and no runtime. A use case awaits only its
 //! ports, clock and timer among them, and spawns nothing, so that the shipped use cases run
@@ -17,10 +18,8 @@ pub mod health;
 pub mod history;
 pub mod inbox;
 pub mod jobs;
-pub mod nats;
 pub mod operator;
 pub mod relay;
-pub mod sessions;
 pub mod shell;
 pub mod signal;
 pub mod status;

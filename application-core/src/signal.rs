@@ -9,13 +9,13 @@ pub struct Signal(Mutex<State>);
 
 #[derive(Debug, Default)]
 struct State {
-    /// How often the signal was raised.
     count: u64,
     waiting: Vec<Waker>,
 }
 
 impl Signal {
-    pub(crate) fn count(&self) -> u64 {
+    /// How often the signal was raised.
+    pub fn count(&self) -> u64 {
         lock(&self.0).count
     }
 
@@ -29,7 +29,7 @@ impl Signal {
     }
 
     /// Completes once the count differs from `last_count`.
-    pub(crate) fn changed(&self, last_count: u64) -> impl Future<Output = ()> + Unpin {
+    pub fn changed(&self, last_count: u64) -> impl Future<Output = ()> + Unpin {
         std::future::poll_fn(move |context| {
             let mut state = lock(&self.0);
             if state.count != last_count {
@@ -44,6 +44,6 @@ impl Signal {
 }
 
 /// Locks a mutex whose contents stay valid if a holder panics.
-pub(crate) fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
+pub fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
     mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }

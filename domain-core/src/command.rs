@@ -1,15 +1,14 @@
-//! Commands, their sessions, and the updates that record their progress.
+//! Commands and the updates that record their progress. The outbox stores each operator action as a
+//! command, and command sessions build on the same records.
 //!
-//! A client submits *commands* to a *session*, such as one print job, and an *actor*, which is a
-//! set of handlers, executes them. The session's history is a sequence of *updates*: a command's
-//! *admission* when it is stored, its progress, and its *outcome*. A *profile* defines the commands
-//! that a session accepts.
+//! A *session* is a sequence of *updates*: a command's *admission* when it is stored, its progress,
+//! and its *outcome*.
 //!
 //! Invariant: a session's updates are numbered from 1 without a gap and never change. A command has
 //! one admission and at most one outcome, which is its last update.
 
 use crate::failure::named;
-use crate::identity::{ActorId, CommandId, CommandName, SessionId};
+use crate::identity::{CommandId, CommandName, SessionId};
 use crate::instant::DatabaseInstant;
 
 named!(
@@ -36,7 +35,7 @@ impl UpdateKind {
         !matches!(self, Self::Accepted | Self::Application)
     }
 
-    /// How much of [`Session::capacity`] the update uses. An admission takes one slot for itself
+    /// How much of its session's capacity the update uses. An admission takes one slot for itself
     /// and reserves one for its outcome, so an outcome takes none and always fits.
     pub fn room(self) -> i64 {
         match self {
@@ -45,24 +44,6 @@ impl UpdateKind {
             _ => 0,
         }
     }
-}
-
-/// An ordered history of commands and their updates.
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Session {
-    /// Its identity.
-    pub id: SessionId,
-    /// The actor that executes the session's commands.
-    pub actor: ActorId,
-    /// The versioned URI of the profile, which defines the available commands.
-    pub profile: String,
-    /// The maximum number of updates, fixed when the session is first opened.
-    pub capacity: i64,
-}
-
-impl Session {
-    /// The largest capacity: 2^53 - 1, which clients in every language can represent exactly.
-    pub const LARGEST: i64 = 9_007_199_254_740_991;
 }
 
 /// A request submitted to a session.
@@ -76,6 +57,21 @@ pub struct Command {
     pub name: CommandName,
     /// The complete input as canonical JSON: members sorted, nothing else changed.
     pub input: String,
+}
+
+/// The result of submitting a command.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Receipt {
+    /// The command was admitted, with this sequence number in its session.
+    Accepted(i64),
+    /// An identical command was admitted earlier, with this sequence number. It does not run again.
+    Duplicate(i64),
+    /// Its id belongs to a command with another session, name or input.
+    Conflict,
+    /// There is no such session.
+    NoSession,
+    /// The session has no room left for a command and its outcome.
+    Full,
 }
 
 /// A saved entry of a session's history.

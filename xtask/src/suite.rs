@@ -257,7 +257,7 @@ fn releases() -> Result<Vec<Step>> {
     let mut nats = nextest::run_only("binary(bundle)")?;
     nats.envs([nextest::ALL_NATS_VERSIONS]);
 
-    let mut simulations = nextest::run_only("package(conformance) and test(/^simulation::/)")?;
+    let mut simulations = nextest::run_only("package(~conformance) and test(/^simulation::/)")?;
     simulations.env("COUNTERSIGN_SIM_SEEDS", "2000");
     Ok(vec![
         Step::new("soaks and releases", soaks).within(2 * LONG_LIMIT),

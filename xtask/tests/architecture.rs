@@ -13,39 +13,44 @@ use serde::Deserialize;
 /// Production code depends only on crates of a lower rank. So an adapter never uses another
 /// adapter, and suites and tools are used only by tests. The first prefix that matches a crate's
 /// folder applies.
-const RANKS: [(&str, u8); 20] = [
-    ("application-core/conformance", 10),
-    ("shared-contract/clients/rust", 5),
+const RANKS: [(&str, u8); 25] = [
+    ("application-core/conformance", 11),
+    ("application-core/nats/conformance", 11),
+    ("application-core/sessions/conformance", 11),
+    ("shared-contract/clients/rust", 6),
     // These crates compose adapters for use inside an application.
-    ("shared-contract/clients/consumer", 6),
-    ("shared-contract/clients/best-effort", 6),
-    ("shared-contract/clients/operations", 6),
-    ("shared-contract/clients/sessions", 6),
-    ("shared-contract/clients/testing", 6),
-    ("shared-contract/clients/relay", 8),
-    ("examples/printing", 7),
-    ("examples/orders", 9),
+    ("shared-contract/clients/consumer", 7),
+    ("shared-contract/clients/best-effort", 7),
+    ("shared-contract/clients/operations", 7),
+    ("shared-contract/clients/sessions", 7),
+    ("shared-contract/clients/testing", 7),
+    ("shared-contract/clients/relay", 9),
+    ("examples/printing", 8),
+    ("examples/orders", 10),
+    ("application-core/nats", 2),
+    ("application-core/sessions", 2),
+    ("domain-core/journal", 1),
     ("domain-core", 0),
     ("shared-contract", 0),
     ("application-core", 1),
-    ("adapters/library/contracts", 3),
-    ("adapters/library/http", 3),
-    ("adapters/library/input", 2),
-    ("adapters/library/", 4),
-    ("adapters/", 5),
-    ("examples/", 6),
-    ("app-bootstrap", 7),
+    ("adapters/library/contracts", 4),
+    ("adapters/library/http", 4),
+    ("adapters/library/input", 3),
+    ("adapters/library/", 5),
+    ("adapters/", 6),
+    ("examples/", 7),
+    ("app-bootstrap", 8),
 ];
 
 /// The rank of a crate in any other folder, such as the tools in `xtask`.
-const UNLISTED_RANK: u8 = 9;
+const UNLISTED_RANK: u8 = 10;
 
 /// The highest rank of crates that may depend on no async runtime or driver.
-const CORE: u8 = 1;
+const CORE: u8 = 2;
 const NOT_IN_THE_CORE: [&str; 3] = ["serde_json", "tokio", "tracing"];
-/// The core crates that may use `serde_json`: one parses JSON, and the other records operator
-/// actions in it.
-const MAY_USE_JSON: [&str; 2] = ["shared-contract", "application-core"];
+/// The core crates that may use `serde_json`, because they validate or store JSON.
+const MAY_USE_JSON: [&str; 4] =
+    ["shared-contract", "application-core", "nats-core", "sessions-core"];
 
 type Names = BTreeSet<String>;
 
@@ -111,6 +116,21 @@ fn workspace() -> BTreeMap<String, Crate> {
     let metadata: Metadata = serde_json::from_slice(&output.stdout).expect("cargo's metadata");
     let named = metadata.packages.into_iter().map(|package| (package.name.clone(), package));
     named.collect()
+}
+
+/// The production dependencies of a crate, and those of the workspace's crates among them.
+fn reached_from(name: &str) -> Names {
+    let workspace = workspace();
+    let mut reached = Names::new();
+    let mut pending = vec![&workspace[name]];
+    while let Some(package) = pending.pop() {
+        for dependency in package.production_dependencies() {
+            if reached.insert(dependency.name.clone()) {
+                pending.extend(workspace.get(&dependency.name));
+            }
+        }
+    }
+    reached
 }
 
 #[test]
@@ -211,20 +231,22 @@ fn drivers_are_used_by_their_wrappers_and_by_core_and_bootstrap_in_tests_only() 
     assert!(wrong.is_empty(), "{wrong:#?}");
 }
 
+#[test]
+fn the_outboxs_core_depends_on_no_other_component() {
+    // Its conformance suites count too, so that its tests do not compile them either.
+    for outbox in ["domain-core", "application-core", "conformance"] {
+        let reached = reached_from(outbox);
+        for component in ["journal-core", "nats-core", "sessions-core"] {
+            assert!(!reached.contains(component), "{outbox} depends on {component}");
+        }
+    }
+    assert!(reached_from("outbound-journal").contains("journal-core"));
+}
+
 /// Each source of records brings its own driver.
 #[test]
 fn the_consumer_runtime_depends_on_neither_rdkafka_nor_sqlx() {
-    let workspace = workspace();
-    let mut reached = Names::new();
-    let mut pending = vec![&workspace["library-consumer"]];
-    while let Some(package) = pending.pop() {
-        for dependency in package.production_dependencies() {
-            if reached.insert(dependency.name.clone()) {
-                pending.extend(workspace.get(&dependency.name));
-            }
-        }
-    }
-
+    let reached = reached_from("library-consumer");
     assert!(reached.contains("shared-contract"), "indirect dependencies count: {reached:?}");
     assert!(!reached.contains("rdkafka") && !reached.contains("sqlx"), "{reached:?}");
 }

@@ -7,8 +7,8 @@ use super::read::{Problem, Setting};
 use super::value::Value;
 use super::values::{Validation, Values};
 use super::{Environment, Profile, keys};
-use domain_core::subject::{MOST_TOKENS, is_token};
 use domain_core::topic::StreamSubject;
+use nats_core::subject::{MOST_TOKENS, is_token};
 use outbound_messaging_nats::jetstream::{Binding, Bindings};
 use std::collections::BTreeSet;
 

@@ -8,12 +8,11 @@ use crate::runtime::Runtime;
 use anyhow::Context as _;
 use application_core::health::{HealthMonitor, Reason};
 use application_core::operator::Principal;
-use application_core::sessions;
-use application_core::sessions::Host;
 use domain_core::identity::OperatorId;
 use inbound_operator_http::{Authenticator, Installation, OperatorServer};
 use inbound_operator_http::{Finding, Findings};
 use outbound_persistence_postgres::PostgresStore;
+use sessions_core::Host;
 use std::io::{self, Write as _};
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -32,7 +31,7 @@ pub(crate) async fn start(
 
     let operators = inbound_operator_http::Api::new(store);
     // Besides plain requests, the API accepts operator commands through durable sessions.
-    let commands = Host::new(store.clone(), [sessions::operators()]);
+    let commands = Host::new(store.clone(), [sessions_core::operators()]);
     let (authenticator, token) = authenticator(profile)?;
     let authenticator = authenticator.reporting_to(&runtime.health);
     let routes = inbound_operator_http::surface(

@@ -2,9 +2,10 @@
 //! must stay so across an upgrade of the PostgreSQL or SQLite store. [`admit`] runs on the release,
 //! and [`resume`] on the current code.
 
-use application_core::operator::ports::{CommandStore, Receipt, Report, Reported};
-use domain_core::command::{Command, Session, UpdateKind};
+use domain_core::command::{Command, Receipt, UpdateKind};
 use domain_core::identity::{ActorId, ClaimToken, CommandId, CommandName, SessionId};
+use sessions_core::Session;
+use sessions_core::ports::{CommandStore, Report, Reported};
 use std::time::Duration;
 
 /// Leaves one completed and one pending command.

@@ -20,10 +20,10 @@ use self::NotApplied::StoreFailed;
 use crate::operator::ports::{
     ActionContext, ActionOutcome, Applied, BulkTransaction, CommandTransaction, ControlTransaction,
     DeliveryStatus, DispositionRequest, EventTransaction, InboxTransaction, InvalidData,
-    OperatorAction, PauseTarget, Receipt, Refusal, StoredEvent,
+    OperatorAction, PauseTarget, Refusal, StoredEvent,
 };
 use domain_core::authority::Authority;
-use domain_core::command::Command;
+use domain_core::command::{Command, Receipt};
 use domain_core::delivery::{Disposition, State};
 use domain_core::failure::FailureClass;
 use domain_core::identity::CommandId;
@@ -172,7 +172,7 @@ async fn admit_and_audit<T: CommandTransaction, R: From<Refusal>>(
         (Receipt::Conflict, _) => return Ok(Err(Refusal::Conflict.into())),
         (Receipt::Duplicate(_), _) => {
             let missing = || InvalidData(format!("operator action {id} has no saved outcome"));
-            let outcome = tx.saved_outcome(id).await?.ok_or_else(missing)?.data;
+            let outcome = tx.saved_outcome(id).await?.ok_or_else(missing)?;
             return Ok(Ok(ActionOutcome { outcome, again: true }));
         }
         (Receipt::NoSession | Receipt::Full, _) => {

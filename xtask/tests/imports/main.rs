@@ -15,10 +15,8 @@ use graph::{Graph, cycles};
 const LARGEST_CYCLE: usize = 3;
 
 /// The folders of application-core that are features. Its other modules are shared.
-const FEATURES: [&str; 11] = [
-    "catalog", "debezium", "health", "history", "inbox", "jobs", "nats", "operator", "relay",
-    "sessions", "status",
-];
+const FEATURES: [&str; 9] =
+    ["catalog", "debezium", "health", "history", "inbox", "jobs", "operator", "relay", "status"];
 
 /// The production files of each crate, by its folder: their paths below `src/`, and their text.
 fn sources() -> BTreeMap<String, BTreeMap<String, String>> {
@@ -80,7 +78,6 @@ fn feature_violations(core: &Graph) -> Vec<String> {
     let violations = cross_imports.iter().filter_map(|(from, to, import)| {
         let rule = match (*from, *to) {
             ("relay" | "inbox", _) => "the relay and the inbox import no other feature",
-            (_, "nats") => "the outbox does not import nats",
             _ if !FEATURES.contains(from) => "a shared module imports no feature",
             _ if cycles.iter().any(|cycle| cycle.contains(from) && cycle.contains(to)) => {
                 "features form no cycle"

@@ -13,9 +13,9 @@ use crate::identity::{Authenticator, Roles};
 use crate::limits::{REQUESTS_PER_SECOND, SessionLimits};
 use crate::operator::api::findings::Findings;
 use application_core::operator::Principal;
-use application_core::sessions::Host;
 use axum::middleware::{from_fn, from_fn_with_state};
 use axum::{Extension, Router};
+use sessions_core::Host;
 use std::sync::Arc;
 
 /// The operator API, the console and the runbooks.

@@ -145,7 +145,7 @@ fn invalid_ids(root: &Node<'_>, ignored: &Ignored<'_>) -> Option<String> {
     let is_name = |id: &str| {
         id.len() <= 64
             && id.starts_with(|first: char| first.is_ascii_alphabetic())
-            && domain_core::subject::is_token(id)
+            && nats_core::subject::is_token(id)
     };
 
     // Unlike a parameter's name, the id of a channel or operation may contain dots.

@@ -9,7 +9,7 @@ use crate::files::Files;
 use crate::profile::{self, Profile, Reference};
 use crate::protocols::Ignored;
 use crate::schema::{self, Identity, Recursive, Schemas};
-use domain_core::subject::{Alphabet, Domain, DomainError, First, Pattern, PatternError, Shape};
+use nats_core::subject::{Alphabet, Domain, DomainError, First, Pattern, PatternError, Shape};
 use serde_json::Value;
 use std::collections::{BTreeMap, BTreeSet};
 

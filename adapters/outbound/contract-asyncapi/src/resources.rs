@@ -5,7 +5,7 @@ use crate::bundle::{Bundle, Options, Refused};
 use crate::model::{Contract, Model};
 use crate::profile::Source;
 use crate::rules::native::{self, Consumer, Stream};
-use domain_core::subject::Segment;
+use nats_core::subject::Segment;
 use serde_json::Value;
 use std::collections::{BTreeMap, BTreeSet};
 

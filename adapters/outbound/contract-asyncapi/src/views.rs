@@ -11,7 +11,7 @@ use crate::finding::Findings;
 use crate::model::{Contract, Model, OperationRef};
 use crate::rules::replies::Replies;
 use crate::rules::{links, native};
-use domain_core::subject::Index;
+use nats_core::subject::Index;
 use serde::Serialize;
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;

@@ -14,10 +14,11 @@ use std::sync::{Arc, Mutex, PoisonError};
 use std::time::{Duration, UNIX_EPOCH};
 
 use domain_core::instant::OccurredAt;
-use domain_core::journal::Sequence;
 use outbound_journal::facts::{self, AssetOwnerRegistered, AssetOwnerType, Occurrence};
 use outbound_journal::subscription::{ConsumerError, Filter, SubscriptionState};
-use outbound_journal::{AppendOutcome, Consumer, Event, Journal, Limits, SubscribeOptions};
+use outbound_journal::{
+    AppendOutcome, Consumer, Event, Journal, Limits, Sequence, SubscribeOptions,
+};
 use uuid::Uuid;
 
 /// The names of all owners, in the order of their registration.

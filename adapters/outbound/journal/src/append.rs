@@ -4,6 +4,7 @@
 //! `Committed` means synced. An unknown result is reported as `Uncertain`, never as a failure.
 //! Dropping an [`Append`] does not cancel it.
 
+use journal_core::Sequence;
 use std::fmt;
 use std::future::Future;
 use std::io;
@@ -11,8 +12,6 @@ use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::pin::Pin;
 use std::sync::{Arc, PoisonError};
 use std::task::{Context, Poll, Wake, Waker};
-
-use domain_core::journal::Sequence;
 
 use crate::record::{EventType, EventVersion, Payload};
 use crate::schema;

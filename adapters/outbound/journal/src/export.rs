@@ -4,12 +4,11 @@
 //! its name only once it is complete and synced. A record that fails only schema validation is not
 //! damage: it fails the export instead of ending the prefix.
 
+use journal_core::ChainHead;
 use std::fs::{self, File};
 use std::io::{self, BufWriter, Write};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
-
-use domain_core::journal::ChainHead;
 
 use crate::error::OpenError;
 use crate::opened_file::{Access, Lock, OpenedFile};

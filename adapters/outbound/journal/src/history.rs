@@ -11,10 +11,9 @@
 //! Invariant: the *head*, which identifies the last valid record, is returned only after the file
 //! was synced, its records were validated and its end was compared with the disk, in this order.
 
+use journal_core::ChainHead;
 use std::fs::File;
 use std::io;
-
-use domain_core::journal::ChainHead;
 
 use crate::error::OpenError;
 use crate::limits::MAX_BATCH_BYTES;

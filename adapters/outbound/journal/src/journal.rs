@@ -4,12 +4,11 @@
 //! Invariant: readers see only records that are on disk. Opening syncs the file and then its
 //! directory, validates every record, and compares the end of the file with the disk.
 
+use journal_core::ChainHead;
 use std::fmt;
 use std::path::Path;
 use std::sync::{Arc, PoisonError};
 use std::time::Duration;
-
-use domain_core::journal::ChainHead;
 
 use crate::append::{Append, AppendOutcome, CommitFailure, NewRecord, Refusal, Ticket};
 use crate::claim::Claim;

@@ -37,7 +37,7 @@
 //! not stored, so each process replays.
 //!
 //! Invariant: the modules are layered. [`pde`] does not depend on records, records do not depend on
-//! files, and files do not depend on events. The chain's rules are in [`domain_core::journal`].
+//! files, and files do not depend on events. The chain's rules are in [`journal_core`].
 #![forbid(unsafe_code)]
 #![warn(missing_docs)]
 
@@ -73,6 +73,7 @@ pub use error::OpenError;
 pub use export::{ExportError, Exported, export_valid};
 pub use history::ReadBack;
 pub use journal::Journal;
+pub use journal_core::Sequence;
 pub use limits::{InvalidLimit, Limits, MAX_BATCH_BYTES};
 pub use reader::{OfflineReader, Reader};
 pub use record::{

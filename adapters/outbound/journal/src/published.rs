@@ -8,10 +8,9 @@
 //! or in its queue, never both. No I/O, callback or await runs under that lock. Subscriptions end
 //! only when the journal is closed and its writer has ended.
 
+use journal_core::{Barrier, ChainHead, IllegalStep, Progress, Sequence, Step};
 use std::sync::{Arc, PoisonError, Weak};
 use std::time::{Duration, Instant};
-
-use domain_core::journal::{Barrier, ChainHead, IllegalStep, Progress, Sequence, Step};
 
 use crate::subscription::{
     BarrierError, Batch, Consumer, Queue, QueueBounds, SubscribeError, Taken,

@@ -6,13 +6,12 @@
 //! Invariant: every record is fully validated again when it is read. A [`Reader`] never reads past
 //! the published head, and an [`OfflineReader`] never past the history that it validated.
 
+use journal_core::ChainHead;
 use std::fmt;
 use std::fs::File;
 use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
-
-use domain_core::journal::ChainHead;
 
 use crate::error::OpenError;
 use crate::history::{self, History, ReadBack};

@@ -7,12 +7,11 @@
 //! chain, contiguity) and schema checks, in that order. No byte at or past the caller's limit is
 //! read. After an error the scanner does not advance, and returns the same error again.
 
+use journal_core::{ChainBreak, ChainHead, Sequence};
 use std::fs::File;
 use std::io;
 use std::os::unix::fs::FileExt;
 use std::sync::Arc;
-
-use domain_core::journal::{ChainBreak, ChainHead, Sequence};
 
 use crate::record::{self, IntegrityError, MAX_RECORD_BYTES};
 use crate::rejection::{Fault, ReadError, Rejection};

@@ -2,10 +2,10 @@
 //! layer that failed. The layers are, in order: framing (the length header), PDE (the binary
 //! encoding), integrity (the checksum chain) and schema. An `image` is a journal file's bytes.
 
+use journal_core::ChainHead;
 use std::cell::Cell;
 
 use domain_core::instant::OccurredAt;
-use domain_core::journal::ChainHead;
 
 use super::*;
 use crate::pde::{Encoder, Integer};

@@ -11,12 +11,12 @@
 #![cfg(shuttle)]
 #![forbid(unsafe_code)]
 
+use journal_core::Sequence;
 use std::io;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
 use domain_core::instant::OccurredAt;
-use domain_core::journal::Sequence;
 use outbound_journal::facts::{self, JournalFormatVersionChanged, Occurrence};
 use outbound_journal::subscription::{
     BarrierError, ConsumerError, QueueBounds, SubscribeError, SubscriptionState,

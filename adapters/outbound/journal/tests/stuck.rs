@@ -5,6 +5,7 @@
 //! Syncs are left out: they take most of an append's time and would hide what a subscriber costs.
 #![forbid(unsafe_code)]
 
+use journal_core::Sequence;
 use std::io;
 use std::path::Path;
 use std::sync::Arc;
@@ -15,7 +16,6 @@ use std::thread;
 use std::time::Duration;
 
 use domain_core::instant::OccurredAt;
-use domain_core::journal::Sequence;
 use outbound_journal::facts::{self, JournalFormatVersionChanged, Occurrence};
 use outbound_journal::subscription::ConsumerError;
 use outbound_journal::{

@@ -9,13 +9,11 @@
 #![expect(clippy::unwrap_used, reason = "a benchmark fails by panicking")]
 
 use application_core::clock::{Clock, Timer};
-use application_core::nats::{
-    Adapters, Directory, Executor, Identity, Invocation, MemoryStore, Setup,
-};
 use async_nats::{Client, HeaderMap, Subscriber};
 use domain_core::instant::MonotonicInstant;
 use futures_util::StreamExt as _;
 use futures_util::future::{join, join_all};
+use nats_core::{Adapters, Directory, Executor, Identity, Invocation, MemoryStore, Setup};
 use outbound_contract_asyncapi::runtime::WithoutEvidence;
 use outbound_contract_asyncapi::{Bundle, Options};
 use outbound_messaging_nats::{Connection, Provisioner, Settings, State, Wanted};

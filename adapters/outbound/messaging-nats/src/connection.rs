@@ -228,7 +228,7 @@ impl Settings {
         };
 
         if let Some(prefix) = &self.inbox_prefix {
-            if !prefix.split('.').all(domain_core::subject::is_token) {
+            if !prefix.split('.').all(nats_core::subject::is_token) {
                 return Err(invalid(
                     "the inbox prefix must be a subject without wildcards, such as _INBOX.planner",
                 ));

@@ -4,11 +4,11 @@
 use crate::Connection;
 use crate::publish::TIMEOUT;
 use application_core::Cause;
-use application_core::nats::definition::Consumer;
-use application_core::nats::ports::{Disposition, Incoming, Subscription};
 use async_nats::{Message, StatusCode, Subject, Subscriber};
 use async_trait::async_trait;
 use futures_util::{FutureExt as _, StreamExt as _};
+use nats_core::definition::Consumer;
+use nats_core::ports::{Disposition, Incoming, Subscription};
 use serde_json::json;
 use std::time::Duration;
 use tokio::time::timeout;

@@ -7,15 +7,15 @@ use crate::acknowledgement::PublishAck;
 use crate::publish::{Failure, TIMEOUT, denied};
 use crate::subscription::{CoreSubscription, PullSubscription};
 use application_core::Cause;
-use application_core::nats::definition::Consumer;
-use application_core::nats::ports::{
-    History, Incoming, Outgoing, Page, Published, Response, Source, Subscription, Transport,
-};
 use async_nats::{Message, Request};
 use async_trait::async_trait;
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use futures_util::future::join_all;
+use nats_core::definition::Consumer;
+use nats_core::ports::{
+    History, Incoming, Outgoing, Page, Published, Response, Source, Subscription, Transport,
+};
 use serde::Deserialize;
 use serde::de::DeserializeOwned;
 use serde_json::{Value, json};

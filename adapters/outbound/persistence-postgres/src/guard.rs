@@ -9,9 +9,9 @@
 
 use crate::PostgresStore;
 use crate::columns::scalar;
-use application_core::sessions::ports::OwnedTransaction;
 use application_core::store::StoreError;
 use application_core::{Cause, causes};
+use sessions_core::ports::OwnedTransaction;
 use sqlx::error::DatabaseError;
 use sqlx::postgres::PgRow;
 use sqlx::{AssertSqlSafe, Connection as _, Executor as _, PgConnection};

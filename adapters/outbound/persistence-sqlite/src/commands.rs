@@ -10,12 +10,11 @@ use crate::errors::{Fault, Result};
 use crate::store::commit;
 use application_core::operator::ports::rows;
 use application_core::operator::ports::rows::{Column as _, Row as _};
-use application_core::operator::ports::{
-    CommandStatus, CommandStore, Dispatched, Receipt, Report, Reported,
-};
 use application_core::store::StoreError;
-use domain_core::command::{Command, Session, Update, UpdateKind};
+use domain_core::command::{Command, Receipt, Update, UpdateKind};
 use domain_core::identity::{ClaimToken, CommandId, CommandName, SessionId};
+use sessions_core::Session;
+use sessions_core::ports::{CommandStatus, CommandStore, Dispatched, Report, Reported};
 use sqlx::{Row as _, SqliteConnection, SqliteExecutor};
 use std::time::Duration;
 
@@ -81,7 +80,7 @@ impl CommandStore for SqliteStore {
         });
 
         let next = fetch(&mut *tx, next).await?;
-        let next = next.first(|row| rows::dispatched(row, session))?;
+        let next = next.first(|row| Dispatched::from_row(row, session))?;
         if let Some(next) = &next {
             fetch(&mut *tx, take.bind(next.sequence)).await?;
         }

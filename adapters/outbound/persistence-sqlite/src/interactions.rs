@@ -7,10 +7,8 @@
 
 use crate::errors::{Fault, Result};
 use crate::store::{SqliteStore, commit};
-use application_core::nats::ports::{
-    Commit, Committed, InteractionStore, ListFilter, Loaded, Summary,
-};
 use application_core::store::StoreError;
+use nats_core::ports::{Commit, Committed, InteractionStore, ListFilter, Loaded, Summary};
 use sqlx::Row as _;
 use sqlx::sqlite::SqliteRow;
 use std::path::Path;

@@ -4,8 +4,8 @@
 
 use crate::config::values::{Validation, Values};
 use crate::config::{jetstream, keys};
-use domain_core::interaction::MAX_BRANCHES;
-use domain_core::subject::is_token;
+use nats_core::interaction::MAX_BRANCHES;
+use nats_core::subject::is_token;
 use std::collections::BTreeSet;
 
 /// Keys that must be set together.

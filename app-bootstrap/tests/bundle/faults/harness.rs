@@ -5,10 +5,10 @@
 use crate::capture;
 use crate::plant::Plant;
 use crate::server::{Nats, until, versions};
-use application_core::nats::Invocation;
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use countersign_operations::{Attestation, Config, Operations, PostgresStore, Store};
+use nats_core::Invocation;
 use outbound_contract_asyncapi::{Bundle, Options};
 use outbound_messaging_nats::{Connection, Provisioner, Settings, State, Wanted, Worker};
 use rustix::process::{Pid, Signal, kill_process};

@@ -10,7 +10,6 @@
 
 mod append;
 mod bulk;
-mod commands;
 mod failover;
 mod history;
 mod log;
@@ -29,12 +28,10 @@ use application_core::operator::ports::PauseTarget;
 use application_core::relay::ports::OutboxEvent;
 use domain_core::audit::AuditRow;
 use domain_core::authority::{Authority, Epoch};
-use domain_core::command::{Session, Update};
+use domain_core::command::Command;
 use domain_core::delivery::State;
 use domain_core::failure::Failure;
-use domain_core::identity::{
-    ClaimToken, CommandId, LogicalDestinationId, SessionId, TenantMode, TenantScope,
-};
+use domain_core::identity::{ClaimToken, CommandId, LogicalDestinationId, TenantMode, TenantScope};
 use domain_core::instant::{DatabaseInstant, MonotonicInstant};
 use domain_core::lane::Lane;
 use std::collections::{BTreeMap, BTreeSet};
@@ -110,12 +107,8 @@ struct Tables {
     audit: Vec<AuditRow>,
     /// The operator actions on a selection of events, by id.
     bulks: BTreeMap<String, Bulk>,
-    /// Each client's log of the commands that it submitted, and of their results.
-    sessions: BTreeMap<SessionId, SessionLog>,
-    /// By command id: its session, and the sequence number of the update that admitted it.
-    admissions: BTreeMap<String, (SessionId, i64)>,
-    /// The unfinished commands, by session and the sequence number of their admission.
-    pending: BTreeMap<(SessionId, i64), PendingCommand>,
+    /// The finished operator actions, each with its outcome.
+    actions: BTreeMap<CommandId, (Command, String)>,
     /// By lane: the last fetched position and the number of fetches. Only
     /// [`StoreBug::ReadsForward`] reads it.
     read_to: BTreeMap<i32, (i64, u32)>,
@@ -130,21 +123,6 @@ struct Event {
     /// Whether the writer declared that it has validated the payload.
     prevalidated: bool,
     created_at: DatabaseInstant,
-}
-
-/// A session and its updates.
-struct SessionLog {
-    session: Session,
-    /// The part of the session's capacity that its updates have used or reserved.
-    used: i64,
-    updates: Vec<Update>,
-}
-
-/// A command without an outcome.
-struct PendingCommand {
-    command: CommandId,
-    /// The worker that runs it, and the end of that worker's lease.
-    owner: Option<(ClaimToken, DatabaseInstant)>,
 }
 
 #[derive(Clone)]
@@ -187,7 +165,6 @@ impl FakeStore {
     /// An empty store with the fixture's contracts.
     pub fn new(time: Arc<dyn Time>, bug: Option<StoreBug>) -> Arc<Self> {
         let mut tables = Tables::default();
-        tables.open_operators();
         for (destination, partitions) in DESTINATIONS {
             let destination = LogicalDestinationId::parse(destination).expect("the fixture's own");
             for partition in 0..partitions {

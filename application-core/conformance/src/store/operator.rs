@@ -20,13 +20,13 @@ use application_core::operator::ports::listed::ListedSelection;
 use application_core::operator::ports::{
     ActionContext, ActionOutcome, Applied, CommandTransaction, ControlTransaction, DeliveryStatus,
     EventTransaction, InboxTransaction, InvalidData, OperatorAction, OperatorStore, PauseTarget,
-    Receipt, Refusal, ResumeRequest, Retention, StoredEvent,
+    Refusal, ResumeRequest, Retention, StoredEvent,
 };
 use application_core::store::StoreError;
 use domain_core::audit::{AuditEntry, AuditRow};
 use domain_core::authority::{Authority, Epoch};
 use domain_core::bulk::BulkStep;
-use domain_core::command::{Command, Update, UpdateKind};
+use domain_core::command::{Command, Receipt};
 use domain_core::delivery::State;
 use domain_core::envelope::Envelope;
 use domain_core::hashing::Sha256Digest;
@@ -175,25 +175,15 @@ impl CommandTransaction for Tx<'_> {
     type Error = InvalidData;
 
     async fn admit(&mut self, command: &Command) -> Result<Receipt> {
-        // `complete` writes the admission, so this sequence number is a placeholder.
         Ok(self.tables.known(command).unwrap_or(Receipt::Accepted(0)))
     }
 
-    async fn saved_outcome(&mut self, id: &CommandId) -> Result<Option<Update>> {
-        Ok(self.tables.outcome(id).cloned())
+    async fn saved_outcome(&mut self, id: &CommandId) -> Result<Option<String>> {
+        Ok(self.tables.actions.get(id).map(|(_, outcome)| outcome.clone()))
     }
 
     async fn complete(&mut self, command: &Command, outcome: &str) -> Result<()> {
-        self.tables.admit(command, self.now);
-        let completed = Update {
-            sequence: 0, // `save` assigns it.
-            command: command.id.clone(),
-            kind: UpdateKind::Completed,
-            name: None,
-            data: outcome.to_owned(),
-            written_at: self.now,
-        };
-        self.tables.save(&command.session, completed);
+        self.tables.actions.insert(command.id.clone(), (command.clone(), outcome.to_owned()));
         Ok(())
     }
 
@@ -413,6 +403,12 @@ enum Release {
 }
 
 impl Tables {
+    /// The receipt of an action whose id was used before. The fake does not number its actions.
+    fn known(&self, command: &Command) -> Option<Receipt> {
+        let (earlier, _) = self.actions.get(&command.id)?;
+        Some(if earlier == command { Receipt::Duplicate(0) } else { Receipt::Conflict })
+    }
+
     pub(super) fn append_audit(&mut self, entry: AuditEntry, now: DatabaseInstant) {
         let row = AuditRow::after(self.audit.last(), now, entry);
         self.audit.push(row);

@@ -9,12 +9,10 @@
 pub mod append;
 pub mod broker;
 pub mod catalog;
-pub mod command_store;
 pub mod event_log;
 mod helpers;
 pub mod history;
 pub mod inbox;
-pub mod interaction_store;
 pub mod operator_store;
 pub mod relay_store;
 pub mod retries;
@@ -22,7 +20,7 @@ pub mod unverified;
 
 use application_core::inbox::ports::{Consumer, EventLog, Inbox};
 use application_core::operator::ports::Retention;
-use application_core::operator::ports::{CommandStore, OperatorStore, OperatorView};
+use application_core::operator::ports::{OperatorStore, OperatorView};
 use application_core::relay::ports::{RelayBroker, RelayStore};
 use application_core::store::StoreError;
 use domain_core::identity::TenantMode;
@@ -43,12 +41,6 @@ pub trait StoreSubject: Send + Sync {
 
     /// The port for operator queries.
     fn view(&self) -> &dyn OperatorView;
-
-    /// Sessions and their commands.
-    fn commands(&self) -> &dyn CommandStore;
-
-    /// The same command store, as a restarted process opens it.
-    async fn restarted(&self) -> Arc<dyn CommandStore>;
 
     /// Opens a transaction, as a business service has one; dropping it rolls back.
     async fn begin(&self) -> Box<dyn Writer>;
@@ -290,15 +282,6 @@ macro_rules! store {
             operator_store::audits_every_payload_read,
             operator_store::bulk_action_has_preview_approval_and_canary,
             operator_store::bulk_rate_limit_holds_after_idle_time,
-            command_store::run_admission,
-            command_store::run_retry,
-            command_store::run_conflict,
-            command_store::run_outcome,
-            command_store::run_uncertain,
-            command_store::run_replay,
-            command_store::run_cursor,
-            command_store::run_restart,
-            command_store::run_capacity,
         }
     };
 }

@@ -4,7 +4,7 @@
 //! `…Subject` trait is a suite's access to the implementation under test.
 
 use application_core::inbox::ports::{Consumer, EventLog, Inbox};
-use application_core::operator::ports::{CommandStore, OperatorStore, OperatorView};
+use application_core::operator::ports::{OperatorStore, OperatorView};
 use application_core::relay::ports::{RelayBroker, RelayStore};
 use conformance::broker::{Cluster, FakeBroker, Faults, UNACCEPTABLE};
 use conformance::fixture::LOGIN;
@@ -46,15 +46,6 @@ impl StoreSubject for Fake {
 
     fn operator(&self) -> &dyn OperatorStore {
         self.store.as_ref()
-    }
-
-    fn commands(&self) -> &dyn CommandStore {
-        self.store.as_ref()
-    }
-
-    /// The fake has no process to restart, so this is the same store.
-    async fn restarted(&self) -> Arc<dyn CommandStore> {
-        self.store.clone()
     }
 
     fn view(&self) -> &dyn OperatorView {

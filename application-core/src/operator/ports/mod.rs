@@ -2,7 +2,6 @@
 
 mod action;
 mod audit_search;
-mod command_store;
 mod cutover;
 pub mod development;
 mod disposition;
@@ -25,7 +24,6 @@ mod view;
 pub use crate::audit::ActionContext;
 pub use action::{ActionOutcome, OperatorAction, PauseTarget};
 pub use audit_search::{AuditCriteria, PageRequest};
-pub use command_store::{CommandStatus, CommandStore, Dispatched, Receipt, Report, Reported};
 pub use cutover::{Cutover, PlannedStep};
 pub use disposition::{
     DeliveryStatus, DispositionRequest, FUTILE_REQUEUE, PreviewCounts, Selection,

@@ -12,7 +12,7 @@
 
 use super::PreviewCounts;
 use super::{
-    ActionContext, DeliveryStatus, DispositionRequest, EventDetails, PauseTarget, Receipt, Refusal,
+    ActionContext, DeliveryStatus, DispositionRequest, EventDetails, PauseTarget, Refusal,
     ResumeRequest, Selection,
 };
 use crate::inbox::ports::ReplayRequest;
@@ -23,7 +23,7 @@ use async_trait::async_trait;
 use domain_core::audit::AuditEntry;
 use domain_core::authority::{Authority, Epoch};
 use domain_core::bulk::{BulkState, BulkStep, Pace};
-use domain_core::command::{Command, Update};
+use domain_core::command::{Command, Receipt};
 use domain_core::delivery::Disposition;
 use domain_core::hashing::PartitionKey;
 use domain_core::identity::{CommandId, EventId, LogicalDestinationId};
@@ -56,8 +56,8 @@ pub trait CommandTransaction: Send {
     /// MUST wait for a concurrent transaction with the same id.
     async fn admit(&mut self, command: &Command) -> Result<Receipt, Self::Error>;
 
-    /// The outcome of a finished command.
-    async fn saved_outcome(&mut self, id: &CommandId) -> Result<Option<Update>, Self::Error>;
+    /// The outcome of a finished command, as a JSON object.
+    async fn saved_outcome(&mut self, id: &CommandId) -> Result<Option<String>, Self::Error>;
 
     /// Saves the outcome of the command that this transaction admitted.
     async fn complete(&mut self, command: &Command, outcome: &str) -> Result<(), Self::Error>;

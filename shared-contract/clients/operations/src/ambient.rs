@@ -4,8 +4,8 @@
 
 use application_core::clock::{Clock, Timer};
 use application_core::error_chain;
-use application_core::nats::{Event, Observer};
 use domain_core::instant::MonotonicInstant;
+use nats_core::{Event, Observer};
 use std::collections::HashMap;
 use std::sync::{Mutex, PoisonError};
 use std::time::{Duration, Instant, SystemTime};

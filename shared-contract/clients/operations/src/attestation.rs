@@ -5,8 +5,8 @@
 //! The *executor* runs *operations*, which send requests to *peers* over NATS, and count the peers'
 //! results as votes.
 
-use application_core::nats::Error;
-use application_core::nats::ports::Evidence;
+use nats_core::Error;
+use nats_core::ports::Evidence;
 use outbound_contract_asyncapi::runtime::{self, Runtime, Trust, WithoutEvidence};
 use std::sync::{PoisonError, RwLock};
 

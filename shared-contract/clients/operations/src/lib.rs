@@ -37,23 +37,23 @@ mod attestation;
 mod readiness;
 pub mod types;
 
-pub use application_core::nats::ports;
-pub use application_core::nats::ports::{ListFilter, Summary};
-pub use application_core::nats::{
+pub use attestation::Attestation;
+pub use nats_core::interaction::{BranchState, Outcome};
+pub use nats_core::ports;
+pub use nats_core::ports::{ListFilter, Summary};
+pub use nats_core::{
     Adapters, BranchView, Error, Event, Executor, Invocation, Observer, Operation, Setup, StepView,
     Votes, adapters, definition,
 };
-pub use attestation::Attestation;
-pub use domain_core::interaction::{BranchState, Outcome};
 pub use outbound_messaging_nats::Settings;
 pub use outbound_persistence_postgres::PostgresStore;
 #[doc(hidden)]
 pub use readiness::NotReady;
 
 use ambient::{Log, ProcessTime};
-use application_core::nats::{Directory, Identity, MemoryStore};
 use application_core::store::StoreError;
 use attestation::CurrentEvidence;
+use nats_core::{Directory, Identity, MemoryStore};
 use outbound_contract_asyncapi::{Bundle, Options, Refused, runtime};
 use outbound_messaging_nats::Connection;
 use outbound_persistence_sqlite::SqliteInteractions;

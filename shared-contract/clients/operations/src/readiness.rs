@@ -9,9 +9,9 @@
 //! as `crew.{peer}.ask`, in which each parameter has a *domain* of allowed values.
 
 use application_core::Cause;
-use application_core::nats::definition::{Address, Consumer, Contract, Receiver, Token};
 use application_core::store::StoreError;
-use domain_core::subject::Pattern;
+use nats_core::definition::{Address, Consumer, Contract, Receiver, Token};
+use nats_core::subject::Pattern;
 use outbound_messaging_nats::{Connection, Presence};
 use std::collections::{BTreeMap, BTreeSet};
 use tokio::sync::Mutex;
@@ -268,8 +268,7 @@ fn peer_consumers(contract: &Contract, peers: &BTreeSet<String>) -> BTreeSet<Con
             Token::Literal(_) => None,
         });
         let filter = request.address.filter();
-        let peers =
-            listed.flatten().chain(peers).filter(|peer| domain_core::subject::is_token(peer));
+        let peers = listed.flatten().chain(peers).filter(|peer| nats_core::subject::is_token(peer));
         // The filter has `*` for each parameter. `of` names the consumer of one peer's subject.
         consumers.extend(peers.map(|peer| consumer.of(&filter.replace('*', peer))));
     }

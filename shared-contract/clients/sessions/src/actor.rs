@@ -9,10 +9,8 @@ use crate::calls::RunningCalls;
 use crate::error::{Declined, classify};
 use crate::step::{Evidence, UserStep};
 use crate::{Command, Effect, Error, Failure, OperatorId, Principal, StoreError, Transaction};
-use application_core::sessions::ports::CommandRoute;
-use application_core::sessions::{CANCEL, CommandHandler, Refusal};
-use application_core::{SendHandler, sessions};
-use domain_core::command::{self, Session};
+use application_core::SendHandler;
+use domain_core::command;
 use domain_core::identity::{ActorId, CommandName, SessionId};
 use futures_util::FutureExt as _;
 use futures_util::future::BoxFuture;
@@ -20,6 +18,8 @@ use outbound_persistence_postgres::PostgresStore;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 use serde_json::Value;
+use sessions_core::ports::CommandRoute;
+use sessions_core::{CANCEL, CommandHandler, Refusal, Session};
 use std::collections::BTreeMap;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::Arc;
@@ -236,7 +236,7 @@ impl Actor {
         calls: &RunningCalls,
         timeout: Duration,
         handlers: &mut BTreeMap<CommandRoute, CommandHandler<Transaction>>,
-    ) -> Result<Arc<dyn sessions::Actor>, Vec<String>> {
+    ) -> Result<Arc<dyn sessions_core::Actor>, Vec<String>> {
         let mut findings = self.findings;
         let id = ActorId::parse(&self.id).map_err(|error| findings.push(error.to_string()));
         let mut checks = BTreeMap::new();
@@ -307,7 +307,7 @@ struct Admission {
 }
 
 #[async_trait::async_trait]
-impl sessions::Actor for Admission {
+impl sessions_core::Actor for Admission {
     fn id(&self) -> &ActorId {
         &self.id
     }

@@ -4,10 +4,10 @@
 //! The service *admits* the command by saving it, runs its handler, and records the *outcome*.
 
 use crate::{Error, InvalidOutput, Principal};
-use application_core::sessions::Execution;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 use serde_json::Value;
+use sessions_core::Execution;
 use std::sync::Arc;
 
 /// An admitted command. The updates and state that it records are saved only if it completes.

@@ -8,8 +8,8 @@
 
 use crate::Later;
 use application_core::causes;
-use application_core::sessions::HandlerError;
 use outbound_persistence_postgres::guard;
+use sessions_core::HandlerError;
 
 /// A handler's error. [`Failure`], [`Cancelled`] and [`Later`] have their own meanings. Any other
 /// error is logged, so it should not contain payloads, and the command is tried up to five times.

@@ -51,6 +51,7 @@ mod actor;
 mod calls;
 pub mod client;
 mod command;
+pub mod declared;
 mod error;
 mod service;
 mod slots;
@@ -71,6 +72,7 @@ pub use inbound_operator_http::{
     Authenticator, Issuer, KeySource, OperatorServer as Server, SESSIONS as PATH,
 };
 pub use service::{Builder, Service};
+pub use sessions_core::Host;
 pub use step::Effect;
 
 /// A handler's transaction. The service commits it with the outcome.

@@ -9,11 +9,10 @@ use crate::slots::ActiveSlots;
 use crate::worker::Worker;
 use crate::{Actor, Authenticator, ConfigurationError, Server, StoreError};
 use application_core::clock::Timer;
-use application_core::sessions;
-use application_core::sessions::{Executor, Host, Refusal};
 use application_core::stop::with_stop;
 use inbound_operator_http::SessionLimits;
 use outbound_persistence_postgres::{PostgresSessions, PostgresStore};
+use sessions_core::{Executor, Host, Refusal};
 use sqlx::PgPool;
 use std::collections::BTreeMap;
 use std::io;
@@ -148,7 +147,7 @@ impl Builder {
         // returns the part that the host needs. `calls` tracks the handlers that are running.
         let mut handlers = BTreeMap::new();
         let calls = RunningCalls::default();
-        let mut actors: Vec<Arc<dyn sessions::Actor>> = Vec::new();
+        let mut actors: Vec<Arc<dyn sessions_core::Actor>> = Vec::new();
         for actor in self.actors {
             match actor.register(&self.database, &calls, self.timeout, &mut handlers) {
                 Ok(actor) if actors.iter().any(|other| other.id() == actor.id()) => {

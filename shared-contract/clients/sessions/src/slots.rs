@@ -5,8 +5,8 @@
 //!
 //! Invariant: a command is leased only for a reserved slot, so its handler starts at once.
 
-use application_core::sessions::ports::{ClaimedCommand, LocalWorker, ReservedSlot};
 use domain_core::identity::ClaimToken;
+use sessions_core::ports::{ClaimedCommand, LocalWorker, ReservedSlot};
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, PoisonError, Weak};
 use tokio::sync::mpsc::{UnboundedReceiver, UnboundedSender, unbounded_channel};

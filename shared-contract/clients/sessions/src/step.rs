@@ -13,12 +13,12 @@ use crate::command::to_value;
 use crate::error::classify;
 use crate::{Command, Error, Transaction};
 use application_core::SendHandler;
-use application_core::sessions::{Execution, HandlerError, Step};
 use futures_util::future::BoxFuture;
 use outbound_persistence_postgres::PostgresStore;
 use outbound_persistence_postgres::guard::{self, Ended, Guard};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
+use sessions_core::{Execution, HandlerError, Step};
 use std::sync::{Arc, Once};
 use tokio::runtime::Handle;
 use tokio::sync::oneshot;
@@ -37,8 +37,7 @@ pub enum Effect<Output = serde_json::Value> {
     Unknown,
 }
 
-pub(crate) type Evidence<Output = serde_json::Value> =
-    application_core::sessions::Evidence<Transaction, Output>;
+pub(crate) type Evidence<Output = serde_json::Value> = sessions_core::Evidence<Transaction, Output>;
 
 /// The application's function, with its input and output types erased.
 type StepFunction = dyn Fn(Transaction, Arc<Execution>) -> BoxFuture<'static, Result<Evidence, Error>>

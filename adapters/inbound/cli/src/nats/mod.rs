@@ -6,14 +6,14 @@
 
 use crate::{Exit, print_line, print_stderr};
 use anyhow::Context as _;
-use application_core::nats::ports::ListFilter;
-use application_core::nats::{Error, Executor, Invocation, Operation};
 use application_core::store::StoreError;
 use clap::{Args, Subcommand};
 use domain_core::instant::DatabaseInstant;
-use domain_core::interaction::Outcome;
 use library_input::OPERATION_INPUT;
 use library_operator_api::timestamp;
+use nats_core::interaction::Outcome;
+use nats_core::ports::ListFilter;
+use nats_core::{Error, Executor, Invocation, Operation};
 use serde_json::json;
 use std::io;
 
@@ -142,7 +142,7 @@ impl StartArgs {
         };
         let input = serde_json::from_str(&text)
             .map_err(|error| Error::Input(format!("--input is not JSON: {error}")))?;
-        if application_core::nats::has_oversized_integer(&text) {
+        if nats_core::has_oversized_integer(&text) {
             let why = "--input has an integer beyond 64 bits, which would be rounded; pass it as a string";
             return Err(Error::Input(why.to_owned()).into());
         }

@@ -4,10 +4,10 @@
 //! Invariant: ambiguous JSON is rejected before schema validation.
 //! Every other error is reported under the request's id.
 
-use application_core::sessions::{Refusal, payload};
 use domain_core::identity::CommandId;
 use serde::Deserialize;
 use serde_json::Value;
+use sessions_core::{Refusal, payload};
 use shared_contract::findings::Findings;
 use shared_contract::json;
 use shared_contract::schema::Schema;
@@ -131,8 +131,8 @@ fn is_noncharacter(character: char) -> bool {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use domain_core::command::Session;
     use serde_json::json;
+    use sessions_core::Session;
 
     fn message(data: &Value) -> Value {
         json!({

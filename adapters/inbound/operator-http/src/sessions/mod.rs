@@ -20,8 +20,6 @@ pub use worker::work;
 use crate::api::{ApiError, Code};
 use crate::limits::{MAX_REQUESTS, SessionLimits};
 use application_core::operator::Principal;
-use application_core::sessions::ports::SessionCommit;
-use application_core::sessions::{Admitted, Host, Refusal, Request, payload};
 use application_core::store::StoreError;
 use axum::body::Bytes;
 use axum::extract::State;
@@ -36,6 +34,8 @@ use domain_core::severity::code;
 use followers::FollowerCounts;
 use message::{Operation, Received};
 use serde_json::{Value, json};
+use sessions_core::ports::SessionCommit;
+use sessions_core::{Admitted, Host, Refusal, Request, payload};
 use std::sync::{Arc, Mutex, PoisonError};
 use tokio::sync::Semaphore;
 

@@ -2,7 +2,7 @@
 //! notified of this process's commits, so they poll only for those of other processes: soon after
 //! activity, and then less and less often.
 
-use application_core::sessions::ports::WaitsFor;
+use sessions_core::ports::WaitsFor;
 use std::time::Duration;
 use tokio::time::{Instant, sleep_until};
 

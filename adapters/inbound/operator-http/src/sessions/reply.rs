@@ -3,11 +3,11 @@
 //! Invariant: an update's event depends only on what was saved and on the store's identity, so it
 //! is the same live and replayed, from any process. A command's input is never disclosed.
 
-use application_core::sessions::{Refusal, payload};
 use domain_core::command::{Update, UpdateKind};
 use domain_core::identity::SessionId;
 use library_operator_api::timestamp;
 use serde_json::{Value, json};
+use sessions_core::{Refusal, payload};
 
 /// A saved update as a CloudEvent. `source` identifies the store.
 /// All sessions share `source`, so the event's id includes the session's.

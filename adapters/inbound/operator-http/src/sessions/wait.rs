@@ -10,12 +10,12 @@ use super::message::{Operation, Received};
 use super::polls::{Polls, wait_until};
 use super::{Endpoint, Reply};
 use application_core::operator::Principal;
-use application_core::sessions::ports::{SessionCommit, SessionCommits};
 use axum::http::header::{ACCEPT, CONTENT_TYPE};
 use axum::http::{HeaderMap, HeaderName, HeaderValue};
 use axum::response::{IntoResponse as _, Response};
 use futures_util::StreamExt as _;
 use serde_json::Value;
+use sessions_core::ports::{SessionCommit, SessionCommits};
 use std::time::Duration;
 use tokio::time::Instant;
 

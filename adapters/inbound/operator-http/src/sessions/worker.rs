@@ -1,9 +1,9 @@
 //! The background loop that executes a service's session commands.
 
 use application_core::clock::Timer;
-use application_core::sessions::Host;
 use domain_core::identity::ClaimToken;
 use futures_util::FutureExt as _;
+use sessions_core::Host;
 use std::panic::AssertUnwindSafe;
 use std::time::Duration;
 use tokio::time::{Instant, sleep_until};

@@ -8,8 +8,6 @@ use application_core::operator::ports::OperatorView as _;
 use application_core::operator::{Principal, Reach, Role};
 use application_core::relay::ports::Activity;
 use application_core::relay::ports::{FetchRequest, LaneWrite, LeaseRequest, RelayStore as _};
-use application_core::sessions;
-use application_core::sessions::Host;
 use axum::Router;
 use axum::body::{Body, to_bytes};
 use axum::http::{Request, Response, StatusCode};
@@ -24,7 +22,10 @@ use domain_core::identity::{
 use domain_core::permission::Permission;
 use inbound_operator_http::{About, Finding};
 use inbound_operator_http::{Authenticator, local, surface};
+use outbound_persistence_postgres::PostgresStore;
 use serde_json::Value;
+use sessions_core::Host;
+use sqlx::postgres::PgConnectOptions;
 use std::sync::Arc;
 use std::time::Duration;
 use tower::ServiceExt as _;
@@ -113,7 +114,9 @@ impl ApiHarness {
 
     /// The routes behind token authentication. [`TOKEN`] authenticates `principal`.
     pub(crate) fn authenticated_as(&self, principal: Principal) -> Router {
-        let session_host = Host::new(self.store.clone(), [sessions::operators()]);
+        // The fake has no sessions, and these tests use none. A store connects only when it is used.
+        let unused = PostgresStore::new(PgConnectOptions::new().socket("/nonexistent"), 1);
+        let session_host = Host::new(Arc::new(unused), []);
         let authenticator = Authenticator::for_one(TOKEN, principal);
         surface(self.operators(), session_host, authenticator, Arc::new(findings))
     }

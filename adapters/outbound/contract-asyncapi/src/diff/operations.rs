@@ -8,7 +8,7 @@ use super::{Diff, Sides, Version, fields};
 use crate::documents::Node;
 use crate::model::{Channel, Operation, OperationRef, Reply};
 use crate::schema::{self, Identity};
-use domain_core::subject::Pattern;
+use nats_core::subject::Pattern;
 use std::collections::BTreeSet;
 use std::fmt;
 

@@ -8,7 +8,7 @@
 use super::names::{module, type_name};
 use crate::model::Contract;
 use crate::profile::{Interaction, TokenType};
-use domain_core::subject::Domain;
+use nats_core::subject::Domain;
 
 /// The input of both languages' generators for one contract.
 pub(super) struct Module<'m> {

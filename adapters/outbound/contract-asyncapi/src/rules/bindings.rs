@@ -17,7 +17,7 @@ use crate::profile::{Bindings, CorrelationField, InteractionSource, Named};
 use crate::rules::interactions::{self, Parts};
 use crate::schema::{fields, payload};
 use crate::strict::escaped;
-use domain_core::subject::Domain;
+use nats_core::subject::Domain;
 
 pub(crate) fn check(model: &Model<'_>, findings: &mut Findings) {
     for parts in interactions::all(model) {

@@ -16,7 +16,7 @@ use crate::profile::{
 };
 use crate::rules::native::{self, Stream};
 use crate::schema::{payload, required_field};
-use domain_core::subject::{Alphabet, Domain, First, Shape};
+use nats_core::subject::{Alphabet, Domain, First, Shape};
 
 /// An interaction with its four operations. This contract sends `request` and receives `result`;
 /// `receiver` and `sender` are the peer's ends of those two.

@@ -6,7 +6,7 @@ use crate::documents::Node;
 use crate::finding::Findings;
 use crate::model::{Link, Model, OperationRef};
 use crate::schema::{self, Role};
-use domain_core::subject::{Domain, Segment};
+use nats_core::subject::{Domain, Segment};
 use std::collections::BTreeMap;
 
 pub(crate) fn check(model: &Model<'_>, findings: &mut Findings) {

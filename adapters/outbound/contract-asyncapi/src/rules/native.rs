@@ -10,7 +10,7 @@ use crate::finding::Findings;
 use crate::model::{Contract, Model, OperationRef};
 use crate::profile::{Native, Source};
 use crate::validate;
-use domain_core::subject::{Index, Pattern, PatternError, Segment};
+use nats_core::subject::{Index, Pattern, PatternError, Segment};
 use serde_json::Value;
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 

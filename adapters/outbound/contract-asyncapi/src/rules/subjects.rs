@@ -12,7 +12,7 @@ use crate::code::{
 use crate::finding::Findings;
 use crate::model::{Channel, Contract, Link, Model};
 use crate::validate::{MAX_ENTRIES, too_many_entries};
-use domain_core::subject::{Index, Pattern, PatternError};
+use nats_core::subject::{Index, Pattern, PatternError};
 use std::collections::{BTreeSet, HashMap};
 
 pub(crate) fn tokens(model: &Model<'_>, findings: &mut Findings) {

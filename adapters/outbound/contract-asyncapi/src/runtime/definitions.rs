@@ -13,14 +13,14 @@ use crate::profile::{
 };
 use crate::rules::native;
 use crate::schema;
-use application_core::nats::definition;
-use application_core::nats::definition::{
+use nats_core::definition;
+use nats_core::definition::{
     Action, Adapter, Address, Audience, AudienceKind, Binding, Bindings, Cancellation, Consumer,
     Correlation, Delivery, Dispatch, Input, Interaction, Ownership, PeerConsumer, Receiver, Reply,
     Results, SchemaId, Sender, Step, Stream, Token,
 };
-use domain_core::interaction::{CompletionMode, Quorum, Rule, Unit};
-use domain_core::subject::Domain;
+use nats_core::interaction::{CompletionMode, Quorum, Rule, Unit};
+use nats_core::subject::Domain;
 use std::collections::BTreeMap;
 
 const NANOS_PER_MILLI: u64 = 1_000_000;

@@ -8,9 +8,9 @@
 
 use super::Runtime;
 use super::permissions::User;
-use application_core::nats::ports;
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
+use nats_core::ports;
 use ring::signature::{ED25519, UnparsedPublicKey};
 use serde::Deserialize;
 use time::OffsetDateTime;

@@ -5,8 +5,8 @@
 
 use crate::documents::{Node, reference};
 use crate::schema::Role;
-use application_core::nats::definition::SchemaId;
-use application_core::nats::ports::Schemas;
+use nats_core::definition::SchemaId;
+use nats_core::ports::Schemas;
 use serde_json::{Map, Value, json};
 use shared_contract::bounded::{Options, Validator};
 use std::collections::HashMap;

@@ -6,7 +6,7 @@
 
 use super::definitions::{domain, peer_parameter};
 use crate::model::Contract;
-use domain_core::subject::{Domain, Pattern};
+use nats_core::subject::{Domain, Pattern};
 use serde::Deserialize;
 use std::collections::BTreeMap;
 
@@ -155,7 +155,7 @@ impl Boundary {
         // A user may publish results only in the name of its own peer.
         for (address, parameter) in &self.identities {
             let mut exempt = user.publish.deny.clone();
-            let peer = user.peer.as_deref().filter(|peer| domain_core::subject::is_token(peer));
+            let peer = user.peer.as_deref().filter(|peer| nats_core::subject::is_token(peer));
             exempt.extend(peer.map(|peer| {
                 wildcards(&address.template.replace(&format!("{{{parameter}}}"), peer))
             }));

@@ -8,11 +8,11 @@
 //! `crew.{peer}.answer`, and two thirds of them must approve.
 
 use crate::plant::Plant;
-use application_core::nats::ports::Evidence as _;
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use domain_core::hashing::Sha256Digest;
-use domain_core::interaction::{CompletionMode, Quorum};
+use nats_core::interaction::{CompletionMode, Quorum};
+use nats_core::ports::Evidence as _;
 use outbound_contract_asyncapi::runtime::{Error, Evidence, EvidenceError, Runtime, Trust};
 use outbound_contract_asyncapi::{Bundle, Options};
 use ring::signature::{Ed25519KeyPair, KeyPair as _};

@@ -1,11 +1,11 @@
 //! How fast a journal in the page cache is validated at start-up and replayed by a subscriber.
 
+use journal_core::Sequence;
 use std::path::Path;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Instant;
 
-use domain_core::journal::Sequence;
 use outbound_journal::subscription::ConsumerError;
 use outbound_journal::{Consumer, Event, Journal, Limits, SubscribeOptions, facts};
 

@@ -1,10 +1,10 @@
 //! A record's sequence and checksum, as `journal head` prints them and `--expect-head` parses them.
 
+use journal_core::ChainHead;
 use std::fmt;
 use std::str::FromStr;
 
 use domain_core::hashing::Sha256Digest;
-use domain_core::journal::ChainHead;
 
 /// `SEQUENCE:CHECKSUM`; sequence 0 denotes an empty journal.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -3,10 +3,10 @@
 //! The writer runs to completion on the calling thread. The first batch is queued in advance and
 //! each sync queues the next, so the recording is deterministic.
 
+use journal_core::ChainHead;
 use std::io;
 use std::sync::{Arc, Mutex};
 
-use domain_core::journal::ChainHead;
 use tempfile::tempdir;
 
 use crate::append::{AppendOutcome, NewRecord, Ticket};

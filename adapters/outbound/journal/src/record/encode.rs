@@ -5,10 +5,10 @@
 //! Invariant: the first field, the checksum, is filled in last, with the hash of the other five
 //! exactly as encoded.
 
+use journal_core::{ChainHead, Sequence};
 use std::mem;
 
 use domain_core::hashing::Sha256Digest;
-use domain_core::journal::{ChainHead, Sequence};
 
 use super::{EventType, EventVersion, HEADER_BYTES, MAX_RECORD_BYTES};
 use crate::pde::{Ascii, Encoder, Integer, code};

@@ -5,7 +5,7 @@
 //! rejected before any field is decoded, and no part of an invalid record is returned.
 
 use domain_core::hashing::Sha256Digest;
-use domain_core::journal::{ChainBreak, Link};
+use journal_core::{ChainBreak, Link};
 
 use super::{EventType, EventVersion, MAX_RECORD_BYTES};
 use crate::pde::{self, Reader, Value, code};

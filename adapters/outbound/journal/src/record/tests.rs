@@ -5,7 +5,7 @@
 //! the sequence, the event type, the event version and the payload.
 
 use domain_core::hashing::Sha256Digest;
-use domain_core::journal::{ChainHead, Sequence};
+use journal_core::{ChainHead, Sequence};
 
 use super::*;
 use crate::pde::Integer;

@@ -3,9 +3,8 @@
 //! Invariant: the bytes are those between the two heads, and they were synced before the batch was
 //! made.
 
+use journal_core::{ChainHead, Sequence};
 use std::sync::Arc;
-
-use domain_core::journal::{ChainHead, Sequence};
 
 use crate::record;
 use crate::scan::Record;

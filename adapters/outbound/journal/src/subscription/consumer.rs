@@ -1,8 +1,7 @@
 //! The trait that subscribers implement.
 
+use journal_core::Sequence;
 use std::error::Error;
-
-use domain_core::journal::Sequence;
 
 use crate::schema::Event;
 

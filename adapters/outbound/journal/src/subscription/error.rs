@@ -1,8 +1,7 @@
 //! Errors of subscribing and of waiting for a subscription.
 
+use journal_core::ReplayBeyondHead;
 use std::io;
-
-use domain_core::journal::ReplayBeyondHead;
 
 use crate::error::OpenError;
 

@@ -22,9 +22,9 @@ mod register;
 mod worker;
 
 pub use consumer::{Consumer, ConsumerError};
-pub use domain_core::journal::SubscriptionState;
 pub use error::{BarrierError, SubscribeError};
 pub use filter::Filter;
+pub use journal_core::SubscriptionState;
 pub use queue::QueueBounds;
 pub use register::{SubscribeOptions, Subscription};
 

@@ -4,10 +4,9 @@
 //! Invariant: every fallible step precedes the registration, so it never needs a rollback. There is
 //! no way to unsubscribe other than closing the journal.
 
+use journal_core::{Sequence, SubscriptionState};
 use std::fmt;
 use std::sync::Arc;
-
-use domain_core::journal::{Sequence, SubscriptionState};
 
 use super::worker::Worker;
 use super::{BarrierError, Consumer, Filter, QueueBounds, SubscribeError};

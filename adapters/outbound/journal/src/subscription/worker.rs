@@ -7,12 +7,11 @@
 //! cause is logged once. A failure while the journal is closing is attributed to the shutdown, and
 //! the next process replays the record.
 
+use journal_core::{ChainHead, IllegalStep, Sequence, Step};
 use std::any::Any;
 use std::fs::File;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::Arc;
-
-use domain_core::journal::{ChainHead, IllegalStep, Sequence, Step};
 
 use super::{Consumer, ConsumerError, Filter, SubscribeError, SubscribeOptions};
 use crate::journal::Journal;

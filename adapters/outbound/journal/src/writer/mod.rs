@@ -17,10 +17,9 @@
 
 mod queue;
 
+use journal_core::{ChainHead, Sequence};
 use std::mem;
 use std::sync::Arc;
-
-use domain_core::journal::{ChainHead, Sequence};
 
 use crate::append::{AppendOutcome, CommitFailure, Refusal, Ticket};
 use crate::claim::Claim;

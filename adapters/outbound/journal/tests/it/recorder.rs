@@ -1,11 +1,11 @@
 //! A journal consumer for tests, which records its calls and runs a test-defined reaction. It gets
 //! one call per event, and one `Online` call when it has caught up with the journal.
 
+use journal_core::Sequence;
 use std::sync::mpsc::{Receiver, Sender, channel};
 use std::sync::{Arc, Condvar, Mutex};
 use std::thread;
 
-use domain_core::journal::Sequence;
 use outbound_journal::subscription::{BarrierError, ConsumerError, SubscriptionState};
 use outbound_journal::{Consumer, Event, Journal, SubscribeOptions, Subscription};
 

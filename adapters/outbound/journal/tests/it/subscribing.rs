@@ -3,13 +3,13 @@
 //! `Degraded` if it fails. A `Hold` blocks a callback until the test releases it.
 //! `Call::Event` holds a record's sequence number and then the number in its payload.
 
+use journal_core::Sequence;
 use std::fs::File;
 use std::io;
 use std::os::unix::fs::FileExt;
 use std::sync::{Arc, Mutex, OnceLock, PoisonError};
 use std::thread;
 
-use domain_core::journal::Sequence;
 use outbound_journal::subscription::{
     BarrierError, ConsumerError, QueueBounds, SubscribeError, SubscriptionState,
 };

@@ -1,10 +1,10 @@
 //! A property test: under any sequence of operations, a journal and its subscriptions behave like a
 //! `Vec`.
 
+use journal_core::Sequence;
 use std::io;
 use std::sync::Arc;
 
-use domain_core::journal::Sequence;
 use outbound_journal::subscription::{QueueBounds, SubscribeError};
 use outbound_journal::{
     AppendOutcome, EventType, Journal, NewRecord, Refusal, SubscribeOptions, Subscription,

@@ -8,8 +8,8 @@
 use super::api::{StreamConfig, rejected};
 use domain_core::failure::{Failure, FailureClass};
 use domain_core::identity::LogicalDestinationId;
-use domain_core::subject::Pattern;
 use domain_core::topic::StreamSubject;
+use nats_core::subject::Pattern;
 use std::collections::BTreeMap;
 use std::time::Duration;
 

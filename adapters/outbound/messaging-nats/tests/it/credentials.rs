@@ -3,7 +3,7 @@
 
 use crate::eventually;
 use crate::server::{Nats, VERSIONS};
-use application_core::nats::ports::Transport as _;
+use nats_core::ports::Transport as _;
 use nkeys::KeyPair;
 use outbound_messaging_nats::{Connection, Settings};
 use serde_json::json;

@@ -6,8 +6,8 @@ mod jetstream;
 mod transport;
 mod worker;
 
-use application_core::nats::definition::Consumer;
-use application_core::nats::ports::{Incoming, Outgoing, Subscription};
+use nats_core::definition::Consumer;
+use nats_core::ports::{Incoming, Outgoing, Subscription};
 use outbound_messaging_nats::{Connection, Settings};
 use serde_json::json;
 use server::Nats;

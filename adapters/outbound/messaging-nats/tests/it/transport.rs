@@ -12,9 +12,7 @@ use crate::server::{Message, Nats, VERSIONS};
 use crate::{
     TIMEOUT, await_hub, consumer, eventually, hub_and_leaf, message, prepare, receive_one,
 };
-use application_core::nats::ports::{
-    Disposition, Outgoing, Published, Response, Source, Transport as _,
-};
+use nats_core::ports::{Disposition, Outgoing, Published, Response, Source, Transport as _};
 use outbound_messaging_nats::{Connection, Settings};
 use serde_json::json;
 use std::io::{BufReader, Write as _};

@@ -9,7 +9,7 @@
 
 use crate::server::{Nats, VERSIONS};
 use crate::{consumer, eventually, message, prepare, receive_one};
-use application_core::nats::ports::{Source, Transport as _};
+use nats_core::ports::{Source, Transport as _};
 use outbound_messaging_nats::Worker;
 use std::sync::atomic::{AtomicU32, Ordering};
 use tokio::sync::Notify;

@@ -1,6 +1,6 @@
 //! Stores each NATS operation as a summary row and a log of entries, which executors on several
 //! machines can share. An operation is one run of a request or a pipeline that a NATS contract
-//! declares, and is independent of the outbox. `application_core::nats::ports` explains the fields.
+//! declares, and is independent of the outbox. `nats_core::ports` explains the fields.
 //!
 //! `closure_digest` identifies the operation's contract, `revision` counts its commits, and
 //! `due_ms` is when it next needs an executor. An operation is *unsettled* while that is not null.
@@ -11,11 +11,9 @@
 
 use crate::PostgresStore;
 use crate::columns::Columns;
-use application_core::nats::ports::{
-    Commit, Committed, InteractionStore, ListFilter, Loaded, Summary,
-};
 use application_core::operator::ports::rows::{Decoded, Row as _};
 use application_core::store::StoreError;
+use nats_core::ports::{Commit, Committed, InteractionStore, ListFilter, Loaded, Summary};
 
 /// The database's time, as a subquery, so that it is evaluated once and can bound an index scan.
 macro_rules! now_ms {

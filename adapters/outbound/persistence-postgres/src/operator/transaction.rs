@@ -6,12 +6,10 @@ use crate::errors::{Fault, Result};
 use crate::sessions::commands;
 use crate::store::Tx;
 use application_core::operator::execute::{Effect, apply_once};
-use application_core::operator::ports::{
-    ActionContext, ActionOutcome, CommandTransaction, Receipt,
-};
+use application_core::operator::ports::{ActionContext, ActionOutcome, CommandTransaction};
 use application_core::store::StoreError;
 use domain_core::audit::AuditEntry;
-use domain_core::command::{Command, Update, UpdateKind};
+use domain_core::command::{Command, Receipt, UpdateKind};
 use domain_core::identity::CommandId;
 use std::time::Duration;
 
@@ -64,8 +62,8 @@ impl CommandTransaction for Tx {
         crate::development::is_marked(self).await
     }
 
-    async fn saved_outcome(&mut self, id: &CommandId) -> Result<Option<Update>> {
-        commands::outcome(self, id).await
+    async fn saved_outcome(&mut self, id: &CommandId) -> Result<Option<String>> {
+        Ok(commands::outcome(self, id).await?.map(|outcome| outcome.data))
     }
 
     async fn complete(&mut self, command: &Command, outcome: &str) -> Result<()> {

@@ -11,13 +11,13 @@ use super::followers::Followers;
 use crate::PostgresStore;
 use crate::store::{Statement, Tx};
 use application_core::operator::ports::rows::Row as _;
-use application_core::sessions::ports::{
-    ClaimedCommand, CommandRoute, NewAdmission, ReservedSlot, StoredSession, WaitsFor,
-};
 use application_core::store::StoreError;
 use domain_core::command::{Command, Update, UpdateKind};
 use domain_core::identity::ClaimToken;
 use domain_core::instant::DatabaseInstant;
+use sessions_core::ports::{
+    ClaimedCommand, CommandRoute, NewAdmission, ReservedSlot, StoredSession, WaitsFor,
+};
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::{Notify, oneshot};

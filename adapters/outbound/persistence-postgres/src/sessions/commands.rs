@@ -12,12 +12,11 @@ use crate::errors::{Fault, Result};
 use crate::store::Tx;
 use application_core::operator::ports::rows;
 use application_core::operator::ports::rows::Row as _;
-use application_core::operator::ports::{
-    CommandStatus, CommandStore, Dispatched, Receipt, Report, Reported,
-};
 use application_core::store::StoreError;
-use domain_core::command::{Command, Session, Update, UpdateKind};
+use domain_core::command::{Command, Receipt, Update, UpdateKind};
 use domain_core::identity::{ClaimToken, CommandId, CommandName, SessionId};
+use sessions_core::Session;
+use sessions_core::ports::{CommandStatus, CommandStore, Dispatched, Report, Reported};
 use std::time::Duration;
 
 const IDENTITY: &str = "SELECT replace(id::text, '-', '') AS id FROM countersign.command_host";
@@ -104,7 +103,7 @@ impl CommandStore for PostgresStore {
             });
             tx.execute(renew).await?;
             let next = tx.fetch_and_commit(dispatch).await?;
-            next.first(|row| rows::dispatched(row, session))
+            next.first(|row| Dispatched::from_row(row, session))
         })
         .await
     }

@@ -4,12 +4,12 @@
 //!
 //! Invariant: a follower that misses a commit, or cannot be given its contents, is told to read.
 
-use application_core::sessions::ports::{
-    SessionCommit, SessionCommits, SessionSnapshot, StoredSession, WaitsFor,
-};
 use domain_core::command::Update;
 use domain_core::identity::SessionId;
 use futures_util::stream;
+use sessions_core::ports::{
+    SessionCommit, SessionCommits, SessionSnapshot, StoredSession, WaitsFor,
+};
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use tokio::sync::broadcast::{Receiver, Sender};

@@ -22,18 +22,17 @@ use crate::sessions::commands::{admit, append, append_admission, identity, requi
 use crate::sessions::followers::Followers;
 use crate::store::{Statement, Tx, late};
 use crate::{PostgresStore, literal};
-use application_core::operator::ports::Receipt;
 use application_core::operator::ports::rows::{self, Decoded, Row as _};
-use application_core::sessions::LEASE;
-use application_core::sessions::ports::{
+use application_core::store::StoreError;
+use domain_core::command::{Command, Receipt, Update, UpdateKind};
+use domain_core::identity::{ClaimToken, CommandId, OperatorId, SessionId};
+use serde_json::json;
+use sessions_core::ports::{
     ClaimedCommand, CommandLease, CommandQueue, CommandRetry, CommandRoute, CommandSettled,
     CommandSettlement, LocalWorker, NewAdmission, SerializationFailure, SessionCommits,
     SessionSnapshot, SessionStore, StoredSession, WaitsFor,
 };
-use application_core::store::StoreError;
-use domain_core::command::{Command, Session, Update, UpdateKind};
-use domain_core::identity::{ClaimToken, CommandId, OperatorId, SessionId};
-use serde_json::json;
+use sessions_core::{LEASE, Session};
 use sqlx::{Postgres, Transaction};
 use std::sync::Arc;
 use std::time::Duration;

@@ -3,13 +3,14 @@
 
 use crate::test_db::{Login, TestDatabase, destinations};
 use application_core::inbox::ports::EventLog;
-use application_core::operator::ports::{CommandStore, OperatorStore, OperatorView};
+use application_core::operator::ports::{OperatorStore, OperatorView};
 use application_core::relay::ports::RelayStore;
 use conformance::fixture;
 use conformance::suite::{Append, AppendError, StoreCase, StoreSubject, Writer};
 use domain_core::hashing::Sha256Digest;
 use domain_core::identity::TenantMode;
 use outbound_persistence_postgres::PostgresStore;
+use sessions_core::ports::CommandStore;
 use sqlx::postgres::{PgConnection, PgDatabaseError};
 use sqlx::{Connection as _, Executor as _, Row as _};
 use std::sync::Arc;
@@ -23,6 +24,21 @@ struct Subject<'p> {
 }
 
 #[async_trait::async_trait]
+impl sessions_conformance::Subject for Subject<'_> {
+    fn commands(&self) -> &dyn CommandStore {
+        &self.operator
+    }
+
+    async fn restarted(&self) -> Arc<dyn CommandStore> {
+        Arc::new(self.test_db.store(Login::Operator))
+    }
+
+    async fn pass(&self, time: Duration) {
+        StoreSubject::pass(self, time).await;
+    }
+}
+
+#[async_trait::async_trait]
 impl StoreSubject for Subject<'_> {
     fn relay(&self) -> &dyn RelayStore {
         &self.relay
@@ -30,14 +46,6 @@ impl StoreSubject for Subject<'_> {
 
     fn operator(&self) -> &dyn OperatorStore {
         &self.operator
-    }
-
-    fn commands(&self) -> &dyn CommandStore {
-        &self.operator
-    }
-
-    async fn restarted(&self) -> Arc<dyn CommandStore> {
-        Arc::new(self.test_db.store(Login::Operator))
     }
 
     fn view(&self) -> &dyn OperatorView {
@@ -162,19 +170,24 @@ fn refusal(error: &sqlx::Error) -> AppendError {
     }
 }
 
+impl<'p> Subject<'p> {
+    fn new(test_db: &'p TestDatabase) -> Self {
+        let relay = test_db.store(Login::Relay);
+        Self { test_db, relay, operator: test_db.store(Login::Operator) }
+    }
+}
+
 /// Runs one case of a suite in a new database.
 fn run(_case_name: &str, case: StoreCase) {
-    crate::test_db::run(async |test_db| {
-        let subject = Subject {
-            test_db,
-            relay: test_db.store(Login::Relay),
-            operator: test_db.store(Login::Operator),
-        };
-        case(&subject).await;
-    });
+    crate::test_db::run(async |test_db| case(&Subject::new(test_db)).await);
+}
+
+fn run_commands(case: sessions_conformance::Case) {
+    crate::test_db::run(async |test_db| case(&Subject::new(test_db)).await);
 }
 
 conformance::store!(run);
+sessions_conformance::command_store!(run_commands);
 conformance::event_log!(run);
 
 #[test]

@@ -2,8 +2,8 @@
 //! role can read them.
 
 use crate::test_db::{Login, run};
-use application_core::nats::ports::InteractionStore as _;
 use application_core::store::StoreError;
+use nats_core::ports::InteractionStore as _;
 use outbound_persistence_postgres::PostgresStore;
 use std::time::Duration;
 
@@ -12,7 +12,7 @@ fn passes_the_conformance_suite_with_the_executor_role() {
     run(async |test_db| {
         let options = test_db.options(Login::Owner).options([("role", "countersign_executor")]);
         let store = PostgresStore::with_deadline(options, 8, Duration::from_mins(1));
-        conformance::suite::interaction_store::check(&store).await;
+        nats_conformance::check_store(&store).await;
     });
 }
 

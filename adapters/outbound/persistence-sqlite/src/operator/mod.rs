@@ -24,12 +24,12 @@ use application_core::operator::ports::export::ExportPage;
 use application_core::operator::ports::identity::OperatorIdentity;
 use application_core::operator::ports::listed::ListedSelection;
 use application_core::operator::ports::{
-    ActionContext, ActionOutcome, CommandTransaction, OperatorAction, OperatorStore, Receipt,
-    Refusal, Retention,
+    ActionContext, ActionOutcome, CommandTransaction, OperatorAction, OperatorStore, Refusal,
+    Retention,
 };
 use application_core::store::StoreError;
 use domain_core::audit::AuditEntry;
-use domain_core::command::{Command, Update, UpdateKind};
+use domain_core::command::{Command, Receipt, UpdateKind};
 use domain_core::hashing::Sha256Digest;
 use domain_core::identity::{CommandId, EventId};
 use sqlx::{Connection as _, SqliteConnection};
@@ -182,8 +182,8 @@ impl CommandTransaction for Tx<'_> {
         commands::admit(self.0, command).await
     }
 
-    async fn saved_outcome(&mut self, id: &CommandId) -> Result<Option<Update>> {
-        commands::outcome(&mut *self.0, id).await
+    async fn saved_outcome(&mut self, id: &CommandId) -> Result<Option<String>> {
+        Ok(commands::outcome(&mut *self.0, id).await?.map(|outcome| outcome.data))
     }
 
     async fn complete(&mut self, command: &Command, outcome: &str) -> Result<()> {

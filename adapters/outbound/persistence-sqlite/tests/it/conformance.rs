@@ -1,7 +1,7 @@
 //! Runs the conformance suite, the tests that every outbox store must pass, against SQLite.
 
 use crate::database::{self, TestDatabase};
-use application_core::operator::ports::{CommandStore, OperatorStore, OperatorView};
+use application_core::operator::ports::{OperatorStore, OperatorView};
 use application_core::relay::ports::PublishedContract;
 use application_core::relay::ports::RelayStore;
 use conformance::fixture::{self, CONTRACTS, HORIZON, SENSITIVITY};
@@ -9,12 +9,28 @@ use conformance::suite::{Append, AppendError, StoreCase, StoreSubject, Writer};
 use countersign::{Error, Writer as _};
 use domain_core::hashing::Sha256Digest;
 use domain_core::identity::TenantMode;
+use sessions_core::ports::CommandStore;
 use sqlx::{AssertSqlSafe, Sqlite, Transaction};
 use std::sync::Arc;
 use std::time::Duration;
 
 /// The store under test, as the suite sees it.
 struct Subject(TestDatabase);
+
+#[async_trait::async_trait]
+impl sessions_conformance::Subject for Subject {
+    fn commands(&self) -> &dyn CommandStore {
+        &self.0.store
+    }
+
+    async fn restarted(&self) -> Arc<dyn CommandStore> {
+        Arc::new(self.0.open().await)
+    }
+
+    async fn pass(&self, time: Duration) {
+        StoreSubject::pass(self, time).await;
+    }
+}
 
 #[async_trait::async_trait]
 impl StoreSubject for Subject {
@@ -24,14 +40,6 @@ impl StoreSubject for Subject {
 
     fn operator(&self) -> &dyn OperatorStore {
         &self.0.store
-    }
-
-    fn commands(&self) -> &dyn CommandStore {
-        &self.0.store
-    }
-
-    async fn restarted(&self) -> Arc<dyn CommandStore> {
-        Arc::new(self.0.open().await)
     }
 
     fn view(&self) -> &dyn OperatorView {
@@ -153,7 +161,12 @@ fn run(_: &str, case: StoreCase) {
     database::run(&published(), async |database| case(&Subject(database)).await);
 }
 
+fn run_commands(case: sessions_conformance::Case) {
+    database::run(&published(), async |database| case(&Subject(database)).await);
+}
+
 conformance::store!(run);
+sessions_conformance::command_store!(run_commands);
 
 #[test]
 fn the_catalog_publishes_atomically() {

@@ -9,7 +9,7 @@ async fn passes_the_conformance_suite_in_a_file_shared_with_an_outbox() {
     let file = directory.path().join("operations.db");
     let store = SqliteInteractions::open(&file).await.unwrap();
     SqliteStore::open(&file).await.unwrap();
-    conformance::suite::interaction_store::check(&store).await;
+    nats_conformance::check_store(&store).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]

@@ -5,8 +5,8 @@ use super::names::{
     REASON_LABEL,
 };
 use super::{Counters, Metrics, lock, owned_labels};
-use application_core::nats::{Event, Observer};
 use domain_core::severity::code;
+use nats_core::{Event, Observer};
 use prometheus_client::encoding::text::encode;
 use prometheus_client::metrics::gauge::Gauge;
 use prometheus_client::registry::Registry;

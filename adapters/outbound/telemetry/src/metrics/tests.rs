@@ -8,7 +8,6 @@ use application_core::history::ports::reconciliation::Account;
 use application_core::inbox::consume;
 use application_core::inbox::consume::Observation as Consumed;
 use application_core::jobs::ports::{Depth, FailedCount, Waiting};
-use application_core::nats;
 use application_core::relay::{Observation, RelayObserver as _, Times};
 use domain_core::delivery::State;
 use domain_core::failure::{Certainty, Failure, FailureClass};
@@ -144,15 +143,15 @@ fn observe_nats(metrics: &Metrics) {
     let nats = NatsMetrics::default();
     metrics.include_nats(&nats);
     for event in [
-        nats::Event::Decided {
+        nats_core::Event::Decided {
             id: "event-17",
             name: "inspect",
-            outcome: domain_core::interaction::Outcome::Succeeded,
+            outcome: nats_core::interaction::Outcome::Succeeded,
         },
-        nats::Event::Ignored("late"),
-        nats::Event::Failed(&nats::Error::Unavailable("no answer".to_owned())),
+        nats_core::Event::Ignored("late"),
+        nats_core::Event::Failed(&nats_core::Error::Unavailable("no answer".to_owned())),
     ] {
-        nats::Observer::observe(&nats, event);
+        nats_core::Observer::observe(&nats, event);
     }
 }
 

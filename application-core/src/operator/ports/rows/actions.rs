@@ -10,15 +10,14 @@
 use super::{Decoded, Row, unknown};
 use crate::inbox::ports::Consumer;
 use crate::operator::ports::{
-    BulkItem, BulkStatus, Dispatched, DispositionRequest, Filter, HeldRecord, Hold, PreviewCounts,
-    Receipt, RunningBulk, StoredBulk,
+    BulkItem, BulkStatus, DispositionRequest, Filter, HeldRecord, Hold, PreviewCounts, RunningBulk,
+    StoredBulk,
 };
 use domain_core::audit::{AuditEntry, AuditRow};
 use domain_core::bulk::{BulkState, Pace};
-use domain_core::command::{Command, Update, UpdateKind};
+use domain_core::command::{Receipt, Update, UpdateKind};
 use domain_core::delivery::Disposition;
 use domain_core::hashing::Sha256Digest;
-use domain_core::identity::SessionId;
 use domain_core::inbox::{Trouble, TroubleClass};
 use std::time::Duration;
 
@@ -26,20 +25,6 @@ use std::time::Duration;
 /// is the same as the new one.
 pub fn receipt<'r>(row: impl Row<'r>) -> Decoded<Receipt> {
     Ok(if row.get("equal")? { Receipt::Duplicate(row.get("sequence")?) } else { Receipt::Conflict })
-}
-
-/// A command that a worker has leased. `again` says that an earlier worker's lease on it expired.
-pub fn dispatched<'r>(row: impl Row<'r>, session: &SessionId) -> Decoded<Dispatched> {
-    Ok(Dispatched {
-        command: Command {
-            id: row.id("command_id")?,
-            session: session.clone(),
-            name: row.id("name")?,
-            input: row.get("data")?,
-        },
-        sequence: row.get("sequence")?,
-        again: row.get("again")?,
-    })
 }
 
 /// An update of a session.

@@ -6,7 +6,6 @@ use application_core::inbox::ports::{Handler, Inbox as _};
 use application_core::operator::ports::OperatorStore as _;
 use application_core::operator::{Principal, Reach};
 use application_core::relay::ports::PublishedContract;
-use application_core::sessions::{self, Host};
 use axum::Router;
 use conformance::fixture::{CONTRACTS, DESTINATIONS, HORIZON, SENSITIVITY};
 use conformance::suite::inbox::{consumer, event};
@@ -16,6 +15,7 @@ use domain_core::permission::Permission;
 use inbound_operator_http::{Authenticator, surface};
 use outbound_persistence_postgres::{Destination, PostgresStore};
 use serde_json::{Value, json};
+use sessions_core::Host;
 use sqlx::postgres::PgConnectOptions;
 use sqlx::{AssertSqlSafe, ConnectOptions as _, Executor as _, Postgres, Transaction};
 use std::sync::Arc;
@@ -92,7 +92,7 @@ impl OperatorDatabase {
 
     pub(super) fn with_authenticator(&self, authenticator: Authenticator) -> Router {
         let operators = inbound_operator_http::Api::new(&self.store);
-        let sessions = Host::new(self.store.clone(), [sessions::operators()]);
+        let sessions = Host::new(self.store.clone(), [sessions_core::operators()]);
         surface(operators, sessions, authenticator, Arc::new(Vec::new))
     }
 

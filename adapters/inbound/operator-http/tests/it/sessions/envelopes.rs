@@ -10,11 +10,11 @@ use crate::sessions::client::{
     Events, call, caller, message, open, outcome, page, print, submit, with_member,
 };
 use crate::sessions::printing::{LIMIT, Service, on_both_stores};
-use application_core::operator::ports::{CommandStore as _, Report};
 use domain_core::command::UpdateKind;
 use domain_core::identity::ClaimToken;
 use inbound_operator_http::SESSIONS;
 use serde_json::json;
+use sessions_core::ports::{CommandStore as _, Report};
 use std::collections::BTreeSet;
 use std::sync::Mutex;
 

@@ -11,13 +11,13 @@ use crate::sessions::client::{
     Events, WebSocketClient, call, caller, failure, open, page, print, status, submit, with_member,
 };
 use crate::sessions::printing::{LIMIT, Service, ServiceStorage, on_both_stores};
-use application_core::operator::ports::{CommandStore as _, Report};
 use domain_core::command::UpdateKind;
 use domain_core::identity::ClaimToken;
 use futures_util::future::join;
 use inbound_operator_http::SESSIONS;
 use inbound_operator_http::api::BASE;
 use serde_json::json;
+use sessions_core::ports::{CommandStore as _, Report};
 use std::time::{Duration, Instant};
 use tokio::sync::oneshot;
 

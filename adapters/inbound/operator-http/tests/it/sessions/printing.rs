@@ -5,19 +5,17 @@
 
 use crate::harness::TOKEN;
 use application_core::clock::Timer;
-use application_core::operator::ports::{
-    CommandStatus, CommandStore, Dispatched, OperatorStore, OperatorView, Receipt, Report, Reported,
-};
+use application_core::operator::ports::{OperatorStore, OperatorView};
 use application_core::operator::{Principal, Reach};
-use application_core::sessions;
-use application_core::sessions::{Host, Outcome, Profile, Refusal};
 use application_core::store::StoreError;
-use domain_core::command::{Command, Session, Update};
+use domain_core::command::{Command, Receipt, Update};
 use domain_core::identity::{ActorId, ClaimToken, CommandId, OperatorId, SessionId};
 use domain_core::permission::Permission;
 use inbound_operator_http::{Authenticator, OperatorServer, surface};
 use outbound_persistence_postgres::PostgresStore;
 use outbound_persistence_sqlite::SqliteStore;
+use sessions_core::ports::{CommandStatus, CommandStore, Dispatched, Report, Reported};
+use sessions_core::{Host, Outcome, Profile, Refusal, Session};
 use sqlx::ConnectOptions as _;
 use sqlx::postgres::PgConnectOptions;
 use std::io::Write as _;
@@ -275,7 +273,7 @@ impl Service {
             (session, Arc::new(printer) as Arc<dyn Profile>)
         });
 
-        let followed = [sessions::operators()];
+        let followed = [sessions_core::operators()];
         let host = Host::new(gate.clone(), own.into_iter().chain(followed));
         let ada = Principal::owner(OperatorId::parse("ada").unwrap());
         Self { server: serve(&operators, &host, ada).await, gate, host, closed, operators }

@@ -3,12 +3,12 @@
 use super::respond;
 use crate::harness::{BASE, TOKEN};
 use application_core::operator::Principal;
-use application_core::sessions::{self, Host};
 use axum::Router;
 use axum::http::{Request, StatusCode, request};
 use domain_core::identity::OperatorId;
 use inbound_operator_http::{Authenticator, surface};
 use outbound_persistence_postgres::PostgresStore;
+use sessions_core::Host;
 use std::sync::Arc;
 use testkit::postgres;
 
@@ -16,7 +16,7 @@ use testkit::postgres;
 fn replica(url: &str) -> Router {
     let connections = 2;
     let store = Arc::new(PostgresStore::new(url.parse().unwrap(), connections));
-    let host = Host::new(store.clone(), [sessions::operators()]);
+    let host = Host::new(store.clone(), [sessions_core::operators()]);
     let operators = inbound_operator_http::Api::new(&store);
     let ada = Principal::owner(OperatorId::parse("ada").unwrap());
     surface(operators, host, Authenticator::for_one(TOKEN, ada), Arc::new(Vec::new))

@@ -35,7 +35,7 @@ public final class Handlers {
     /** Does an event's work without a transaction or a connection. */
     @FunctionalInterface
     public interface OutsideHandler<T> {
-        /** Returns once the work is done, or throws. Let an {@link InterruptedException} propagate, because a return counts as success. */
+        /** Returns once the work is done, or throws. A return counts as success, unless the thread is then interrupted. */
         void apply(TypedEvent<T> event) throws Exception;
     }
 
@@ -56,6 +56,10 @@ public final class Handlers {
 
         private void call(TypedEvent<T> event) throws Exception {
             handler.apply(event);
+            // The usual answer to an interrupt is to restore the flag and return, with the work undone.
+            if (Thread.currentThread().isInterrupted()) {
+                throw new InterruptedException("the handler returned with its thread interrupted, so its work may be incomplete");
+            }
         }
     }
 

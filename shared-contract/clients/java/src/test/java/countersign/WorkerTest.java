@@ -378,6 +378,25 @@ class WorkerTest {
         assertEquals(List.of("rejects rejected countersign.Reject: bounced"), column(OUTCOMES));
     }
 
+    @Test
+    void aStopGivesBackTheEventOfAnOutsideHandlerThatRestoresTheInterruptAndReturns() throws Exception {
+        inbox = INBOX.withStopLimit(Duration.ofMillis(100));
+        offer("unsent");
+        start(Framework.JDBC, 1, outsideTransaction(_ -> {
+            entered.release();
+            try {
+                Thread.sleep(60_000);
+            } catch (InterruptedException _) {
+                Thread.currentThread().interrupt();
+            }
+        }));
+
+        entered.acquire();
+        stop();
+        assertEquals(List.of(), column(INBOX_ROWS));
+        assertEquals(List.of("false"), column("SELECT is_claimed::text FROM countersign.inbox_request"));
+    }
+
     @ParameterizedTest
     @EnumSource
     @Timeout(10) // Hikari's own wait for a connection ends after 30 seconds

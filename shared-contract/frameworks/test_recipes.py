@@ -152,6 +152,20 @@ class PlainSqlRecipe(Recipe):
         assert self.deliver(webhook("declined")) == 500
         self.assert_applied()
 
+    def test_a_record_that_is_older_than_the_purged_receipts_is_rejected(self) -> None:
+        body, headers = webhook()
+        self.app.database.execute("INSERT INTO countersign.inbox_receipt_horizon VALUES ('billing', now() - interval '60 days')")
+
+        def deliver(days_ago: int) -> int:
+            milliseconds = int((time.time() - days_ago * 86_400) * 1000)
+            return self.deliver((body, headers | {"countersign-record-time": str(milliseconds)}))
+
+        assert deliver(days_ago=61) == 422
+        self.assert_applied()
+
+        assert deliver(days_ago=59) == self.acknowledged
+        self.assert_applied("e-1")
+
     def test_a_handler_that_swallows_an_sql_error_is_not_acknowledged(self) -> None:
         assert self.deliver(webhook("swallowed")) == 500
         self.assert_applied()

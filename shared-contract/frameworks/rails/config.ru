@@ -68,7 +68,7 @@ class RepetitionsController < ActionController::API
     raise 'the query cache is off' unless ApplicationRecord.connection.query_cache_enabled
 
     2.times do
-      Inbox.handle(request.raw_post) do |event|
+      Inbox.handle(request.raw_post, nil) do |event|
         2.times { Outbox.append('shop.order.placed', 'order-1', event['payload']) }
       end
     end

@@ -2,12 +2,13 @@
 
 # Receives a subscription's events.
 class EventsController < ActionController::API
-  PERMANENT = /\A(22|23|CS020)/
+  PERMANENT = /\A(22|23|CS020|CS021)/
 
   def create
-    return head :unauthorized unless Webhook.authentic?(request.headers, request.raw_post)
+    body = request.raw_post
+    return head :unauthorized unless Webhook.authentic?(request.headers, body)
 
-    Inbox.handle(request.raw_post) { |event| Billing.apply(event) }
+    Inbox.handle(body, request.headers['countersign-record-time']) { |event| Billing.apply(event) }
     head :no_content
   rescue ActiveRecord::StatementInvalid => e
     sqlstate = e.cause.try(:result)&.error_field(PG::PG_DIAG_SQLSTATE)

@@ -1,8 +1,6 @@
 //! The next step for each class of delivery failure.
 
-use domain_core::diagnosis::Step;
-use domain_core::failure::{Failure, FailureClass};
-use domain_core::severity::code;
+use domain_core::failure::{Cause, Failure, FailureClass};
 use domain_core::topic::{LogTopic, StreamSubject};
 
 pub(crate) const QUOTA_ADVICE: &str = "Delivery continues at the rate the quota allows. Raise the principal's quota or set `kafka.compression`.";
@@ -47,10 +45,10 @@ impl BrokerKind {
 
     /// Like [`advice`], for this broker, and also recognizes throttling and failed connections.
     pub fn advice(self, failure: &Failure) -> &'static str {
-        let is_diagnosed = Step::named_in(&failure.reason).is_some();
+        let is_diagnosed = failure.cause == Some(Cause::Connection);
         match failure.class {
             _ if failure.is_throttled() => QUOTA_ADVICE,
-            _ if failure.code() == code::REGISTRY_RULE => {
+            _ if failure.cause == Some(Cause::RegistryRule) => {
                 "Disable the rule, and delivery resumes within a minute. If the events may be sent \
                  without it, list it in `registry.ignored-rules` and restart the relays."
             }

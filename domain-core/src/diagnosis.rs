@@ -1,7 +1,8 @@
 //! Explains a failed connection to another service: the step, the address and the usual remedy.
 //!
-//! A diagnosis crosses the ports as text, inside a longer reason. Its address and the client
-//! library's cause are in one parenthesis, which [`without_addresses`] removes.
+//! Classes, codes and advice come from fields. A health finding can also quote a diagnosis from a
+//! stored error, where only the text remains. Its address and the client library's cause are
+//! therefore in one parenthesis, which [`without_addresses`] removes.
 //!
 //! Invariant: a remedy contains no address, and callers pass no credentials, path or query.
 
@@ -25,7 +26,7 @@ pub enum Step {
 }
 
 impl Step {
-    /// The step of the first diagnosis in a text.
+    /// The step of the first diagnosis that a finding quotes, so that the log repeats no step.
     pub fn named_in(text: &str) -> Option<Self> {
         let (before, _) = text.split_once(&format!("{FAILED}{ADDRESS}"))?;
         let steps = [Self::NameLookup, Self::Connection, Self::Tls, Self::Protocol, Self::Login];

@@ -9,7 +9,8 @@ use std::time::Duration;
 /// The code of a failure that a broker quota caused. It is not a [`FailureClass`], because released
 /// programs match that enum exhaustively and reject stored names that they do not know.
 pub const THROTTLED: &str = code::THROTTLED;
-/// The start of such a failure's reason.
+/// The start of such a failure's reason. The stores have no column for a [`Cause`], so this and the
+/// next text are a stored format, which only [`Failure::stored`] reads.
 const QUOTA_REASON: &str = "a broker quota delays requests";
 /// The start of the reason of a failure with the code `REGISTRY_RULE`, which is no class either.
 const RULE_REASON: &str = "the relay cannot run a registry rule that changes records";
@@ -125,6 +126,20 @@ pub struct Failure {
     pub class: FailureClass,
     /// A message from the broker, its client or Countersign.
     pub reason: String,
+    /// What the class does not say.
+    #[doc(hidden)]
+    pub cause: Option<Cause>,
+}
+
+/// A cause that has its own code or advice, within a [`FailureClass`].
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Cause {
+    /// A broker quota delays requests.
+    Quota,
+    /// The destination's schema registry subject has a rule that changes records.
+    RegistryRule,
+    /// A connection failed. The reason has its [`Diagnosis`](crate::diagnosis::Diagnosis).
+    Connection,
 }
 
 impl Failure {
@@ -135,7 +150,29 @@ impl Failure {
     pub fn new(certainty: Certainty, class: FailureClass, reason: impl Into<String>) -> Self {
         let mut reason = reason.into();
         reason.truncate(reason.floor_char_boundary(Self::MAXIMUM_REASON));
-        Self { certainty, class, reason }
+        Self { certainty, class, reason, cause: None }
+    }
+
+    /// Restores a failure from its stored columns.
+    #[doc(hidden)]
+    pub fn stored(certainty: Certainty, class: FailureClass, reason: String) -> Self {
+        let cause = match class {
+            FailureClass::BrokerUnavailable if reason.starts_with(QUOTA_REASON) => {
+                Some(Cause::Quota)
+            }
+            FailureClass::DestinationChanged if reason.starts_with(RULE_REASON) => {
+                Some(Cause::RegistryRule)
+            }
+            _ => None,
+        };
+        Self { certainty, class, reason, cause }
+    }
+
+    /// Sets the cause.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn caused_by(self, cause: Cause) -> Self {
+        Self { cause: Some(cause), ..self }
     }
 
     /// Attributes a timeout or disconnect to a broker quota.
@@ -145,7 +182,7 @@ impl Failure {
             return self;
         }
         let reason = format!("{QUOTA_REASON} by up to {delay:.1?} ({})", self.reason);
-        Self::new(self.certainty, FailureClass::BrokerUnavailable, reason)
+        Self::new(self.certainty, FailureClass::BrokerUnavailable, reason).caused_by(Cause::Quota)
     }
 
     /// Kafka's `POLICY_VIOLATION`, with which Azure Event Hubs ends a request that it has throttled
@@ -154,12 +191,12 @@ impl Failure {
     pub fn policy_violation(certainty: Certainty) -> Self {
         let reason =
             format!("{QUOTA_REASON}, or another broker policy rejects them (POLICY_VIOLATION)");
-        Self::new(certainty, FailureClass::BrokerUnavailable, reason)
+        Self::new(certainty, FailureClass::BrokerUnavailable, reason).caused_by(Cause::Quota)
     }
 
     /// Whether a broker quota caused it.
     pub fn is_throttled(&self) -> bool {
-        self.class == FailureClass::BrokerUnavailable && self.reason.starts_with(QUOTA_REASON)
+        self.cause == Some(Cause::Quota)
     }
 
     /// A destination's schema registry subject has rules that its records would bypass.
@@ -167,16 +204,35 @@ impl Failure {
     pub fn registry_rule(subject: &str, rules: &str) -> Self {
         let reason = format!("{RULE_REASON}, and subject {subject} has {rules}");
         Self::new(Certainty::NotAccepted, FailureClass::DestinationChanged, reason)
+            .caused_by(Cause::RegistryRule)
     }
 
     /// The code for logs, metrics and runbooks: [`THROTTLED`], `REGISTRY_RULE`, or else the class.
     pub fn code(&self) -> &'static str {
-        match self.class {
-            _ if self.is_throttled() => THROTTLED,
-            FailureClass::DestinationChanged if self.reason.starts_with(RULE_REASON) => {
-                code::REGISTRY_RULE
-            }
-            class => class.as_str(),
+        match self.cause {
+            Some(Cause::Quota) => THROTTLED,
+            Some(Cause::RegistryRule) => code::REGISTRY_RULE,
+            Some(Cause::Connection) | None => self.class.as_str(),
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_a_stored_failure_takes_its_code_from_its_reason() {
+        let timeout = Failure::new(Certainty::Indeterminate, FailureClass::DeadlineExceeded, "");
+        for (failure, code) in [
+            (timeout.throttled(Duration::from_secs(40)), "THROTTLED"),
+            (Failure::policy_violation(Certainty::NotAccepted), "THROTTLED"),
+            (Failure::registry_rule("orders-value", "ENCRYPT"), "REGISTRY_RULE"),
+        ] {
+            let Failure { certainty, class, reason, .. } = failure.clone();
+            assert_eq!(failure.code(), code);
+            assert_eq!(Failure::new(certainty, class, &reason).code(), class.as_str());
+            assert_eq!(Failure::stored(certainty, class, reason), failure);
         }
     }
 }

@@ -5,7 +5,7 @@
 use super::adapters::{PULLING, find, unsupported};
 use super::cache::{Home, Key, Transaction};
 use super::definition::{Action, Dispatch, Input, Interaction};
-use super::ports::{Committed, Source};
+use super::ports::{Committed, Source, Violation};
 use super::record::{Admission, MAX_DEPTH, is_shallow};
 use super::{Error, Executor};
 use crate::interaction::operation_id;
@@ -206,10 +206,10 @@ impl Executor {
                 Input::Token(domain)
                     if !value.as_str().is_some_and(|text| domain.contains(text)) =>
                 {
-                    Err(format!(
+                    Err(Violation::at_root(format!(
                         "it must be a string of its token type, such as \"{}\"",
                         domain.example()
-                    ))
+                    )))
                 }
                 Input::Value(schema) => self.validate(Some(schema), value),
                 _ => Ok(()),

@@ -56,7 +56,7 @@ impl Executor {
         };
         let channel = &results.receiver.channel;
         let check = |peer: &String| self.setup.evidence.publisher_identity(channel, peer, now_ms);
-        admission.peers.iter().try_for_each(check).map_err(Error::Evidence)
+        Ok(admission.peers.iter().try_for_each(check)?)
     }
 
     /// Stores the audience's online and authorized peers in the admission.

@@ -5,7 +5,7 @@ use super::Error;
 use super::adapters::Context;
 use super::contain::Panicked;
 use super::definition::{Binding, Bindings, SchemaId, Sender, Token};
-use super::ports::Schemas;
+use super::ports::{MessageTooLarge, Schemas, Violation};
 use super::record::BranchRecord;
 use serde_json::{Map, Value};
 
@@ -21,12 +21,16 @@ pub(super) enum MessageError {
     #[error("cannot bind {0}")]
     Unbindable(String),
     #[error("the payload is invalid: {0}")]
-    InvalidPayload(String),
+    InvalidPayload(Violation),
     #[error("at {pointer}: expected the request's {field}")]
     Correlation { pointer: String, field: &'static str },
     #[error("{0} is nested too deeply")]
     TooDeep(&'static str),
-    /// The message of a schema, an adapter or the transport.
+    #[error(transparent)]
+    Violation(#[from] Violation),
+    #[error(transparent)]
+    TooLarge(#[from] MessageTooLarge),
+    /// The message of an adapter or the parser.
     #[error("{0}")]
     Rejected(String),
     #[error(transparent)]
@@ -132,7 +136,7 @@ pub(super) fn matches_any(
     schemas: &dyn Schemas,
     candidates: &[SchemaId],
     value: &Value,
-) -> Result<(), String> {
+) -> Result<(), Violation> {
     let mut verdict = Ok(());
     for schema in candidates {
         verdict = schemas.validate(schema, value);

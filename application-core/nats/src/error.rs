@@ -1,5 +1,6 @@
 //! The errors of starting, reading or cancelling a NATS operation, with their codes.
 
+use super::ports::NoEvidence;
 use application_core::store::StoreError;
 
 /// Why a call to the executor failed. Messages contain no payloads.
@@ -50,6 +51,12 @@ pub enum Error {
     /// The store failed. Repeating the call with the same key is safe.
     #[error("RUN_STORE: the operation store failed")]
     Store(#[from] StoreError),
+}
+
+impl From<NoEvidence> for Error {
+    fn from(error: NoEvidence) -> Self {
+        Self::Evidence(error.to_string())
+    }
 }
 
 impl Error {

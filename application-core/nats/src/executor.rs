@@ -5,7 +5,9 @@ use super::cache::{Cache, Home, Key};
 use super::contain::{catch_panic, contain_async};
 use super::definition::{Action, Contract, Interaction, SchemaId};
 use super::lifecycle::Lifecycle;
-use super::ports::{Evidence, InteractionStore, ListFilter, Schemas, Source, Summary, Transport};
+use super::ports::{
+    Evidence, InteractionStore, ListFilter, Schemas, Source, Summary, Transport, Violation,
+};
 use super::record::Admission;
 use super::spans::Rereads;
 use super::{Adapters, Error, Operation};
@@ -291,7 +293,11 @@ impl Executor {
         }
     }
 
-    pub(super) fn validate(&self, schema: Option<&SchemaId>, value: &Value) -> Result<(), String> {
+    pub(super) fn validate(
+        &self,
+        schema: Option<&SchemaId>,
+        value: &Value,
+    ) -> Result<(), Violation> {
         schema.map_or(Ok(()), |schema| self.setup.schemas.validate(schema, value))
     }
 

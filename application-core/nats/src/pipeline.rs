@@ -203,7 +203,7 @@ impl Executor {
     fn check_send_step(&self, draft: &Admission, name: &str, is_first: bool) -> Result<(), Error> {
         let sender = self.sender(name)?;
         if sender.reply.is_some() {
-            self.setup.evidence.request_reply(name, draft.created_ms).map_err(Error::Evidence)?;
+            self.setup.evidence.request_reply(name, draft.created_ms)?;
         }
 
         if is_first {

@@ -51,10 +51,7 @@ pub trait Transport: Send + Sync {
     }
 
     /// Checks a message against the server's size limit, if that is known.
-    ///
-    /// # Errors
-    /// The size, the limit and the remedy.
-    fn check_size(&self, _message: &Outgoing) -> Result<(), String> {
+    fn check_size(&self, _message: &Outgoing) -> Result<(), MessageTooLarge> {
         Ok(())
     }
 
@@ -112,6 +109,19 @@ pub struct Outgoing {
     pub stream: Option<String>,
 }
 
+/// A message exceeds the server's limit.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
+#[error(
+    "the message has {size} bytes with its headers, above the server's max_payload of {limit}; \
+     pass a reference to the data, or raise max_payload"
+)]
+pub struct MessageTooLarge {
+    /// The message's size in bytes, with its headers.
+    pub size: usize,
+    /// The server's `max_payload`.
+    pub limit: usize,
+}
+
 /// The outcome of a publication. Reasons contain no payloads or secrets.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Published {
@@ -166,26 +176,51 @@ pub enum Disposition {
 /// The schemas of a contract.
 pub trait Schemas: Send + Sync {
     /// Validates a value.
-    ///
-    /// # Errors
-    /// The location and the violated rule, without the value.
-    fn validate(&self, schema: &str, value: &Value) -> Result<(), String>;
+    fn validate(&self, schema: &str, value: &Value) -> Result<(), Violation>;
+}
+
+/// Why a value does not match a schema. It does not contain the value.
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+#[error("{}{rule}", if pointer.is_empty() { String::new() } else { format!("at {pointer}: ") })]
+pub struct Violation {
+    /// The location as a JSON Pointer, which is empty for the whole value.
+    pub pointer: String,
+    /// The rule that the value breaks.
+    pub rule: String,
+}
+
+impl Violation {
+    /// A violation by the value as a whole.
+    pub fn at_root(rule: String) -> Self {
+        Self { pointer: String::new(), rule }
+    }
 }
 
 /// Verified evidence of the deployment's NATS permissions. Both methods are called for every
 /// message, so they MUST be fast.
 pub trait Evidence: Send + Sync {
     /// Checks that only `peer` can publish to its subjects of the channel.
-    ///
-    /// # Errors
-    /// Why the evidence does not show that, and the remedy.
-    fn publisher_identity(&self, channel: &str, peer: &str, now_ms: u64) -> Result<(), String>;
+    fn publisher_identity(&self, channel: &str, peer: &str, now_ms: u64) -> Result<(), NoEvidence>;
 
     /// Checks that only permitted responders can answer the `requestReply` operation.
-    ///
-    /// # Errors
-    /// Why the evidence does not show that, and the remedy.
-    fn request_reply(&self, operation: &str, now_ms: u64) -> Result<(), String>;
+    fn request_reply(&self, operation: &str, now_ms: u64) -> Result<(), NoEvidence>;
+}
+
+/// Why no evidence is in force.
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+pub enum NoEvidence {
+    /// None is configured.
+    #[error(
+        "there is no evidence of the NATS account's permissions; \
+         set nats.evidence and nats.evidence-keys"
+    )]
+    Missing,
+    /// It expired at this time, as its document writes it.
+    #[error("the NATS evidence expired at {0}; sign a new document")]
+    Expired(String),
+    /// It cannot be read or verified, for this reason.
+    #[error("{0}")]
+    Invalid(String),
 }
 
 /// Stores each operation as one row and a log of entries, one for each revision. All methods are

@@ -2,7 +2,7 @@
 //! not ended. Any executor may repeat a durable interaction or a JetStream send. Other steps would
 //! run twice, so only the call that committed them runs them.
 
-use super::bind::matches_any;
+use super::bind::{MessageError, matches_any};
 use super::cache::Key;
 use super::definition::Reply;
 use super::ports::{Published, Response};
@@ -134,7 +134,7 @@ impl Executor {
         let transport = &self.setup.transport;
         if let Some(reply) = &sender.reply {
             if let Err(why) = self.setup.evidence.request_reply(name, current.now_ms) {
-                return Ok(Some(End::stopped(Outcome::Failed, Error::Evidence(why))));
+                return Ok(Some(End::stopped(Outcome::Failed, Error::from(why))));
             }
 
             // Waiting for the reply must not count towards the scheduler's concurrency limit.
@@ -173,9 +173,10 @@ impl Executor {
     }
 
     /// Parses a response and checks it against the reply's schemas, or says why it is invalid.
-    fn parse_reply(&self, reply: &Reply, bytes: &[u8]) -> Result<Value, String> {
-        let (_, value) = super::results::parse(bytes)
-            .ok_or_else(|| format!("it {}", super::results::unparsable()))?;
+    fn parse_reply(&self, reply: &Reply, bytes: &[u8]) -> Result<Value, MessageError> {
+        let (_, value) = super::results::parse(bytes).ok_or_else(|| {
+            MessageError::Rejected(format!("it {}", super::results::unparsable()))
+        })?;
         matches_any(self.setup.schemas.as_ref(), &reply.payloads, &value)?;
         Ok(value)
     }

@@ -6,7 +6,7 @@
 use crate::classify::provider_refusal;
 use crate::connection::Connection;
 use domain_core::diagnosis::{Diagnosis, Service, Step};
-use domain_core::failure::{Certainty, Failure, FailureClass};
+use domain_core::failure::{Cause, Certainty, Failure, FailureClass};
 use rdkafka::config::{ClientConfig, RDKafkaLogLevel};
 use rdkafka::types::RDKafkaErrorCode as Code;
 use std::collections::{BTreeMap, BTreeSet};
@@ -139,7 +139,8 @@ impl ConnectionLog {
         let is_unsupported =
             failure.service() == Service::KafkaController && is_one_of(&[Code::UnsupportedFeature]);
         let reason = (is_unconnected || is_unsupported).then(|| failure.to_string())?;
-        Some(Failure::new(Certainty::NotAccepted, FailureClass::BrokerUnavailable, reason))
+        let failure = Failure::new(Certainty::NotAccepted, FailureClass::BrokerUnavailable, reason);
+        Some(failure.caused_by(Cause::Connection))
     }
 
     /// Adds a failed connection to the reason for a record's timeout. Other brokers may be usable.
@@ -159,7 +160,7 @@ impl ConnectionLog {
 
         let Some((address, text)) = split_line(message) else { return Some(refusal) };
         let reason = self.diagnosis(step, address, cause(text)).to_string();
-        Some(Failure::new(refusal.certainty, refusal.class, reason))
+        Some(Failure::new(refusal.certainty, refusal.class, reason).caused_by(Cause::Connection))
     }
 
     fn state(&self) -> MutexGuard<'_, State> {
@@ -173,7 +174,7 @@ impl ConnectionLog {
 
     /// The failure that got furthest; steps are ordered as a connection takes them. A failure at an
     /// advertised address ranks highest, because the client learned that address from an answer.
-    fn failure(&self) -> Option<Diagnosis> {
+    pub fn failure(&self) -> Option<Diagnosis> {
         let state = self.state();
         let failures = state.failures.values();
         failures.max_by_key(|failure| (failure.is_advertised(), failure.step())).cloned()

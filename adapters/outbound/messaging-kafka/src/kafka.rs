@@ -19,7 +19,7 @@ use application_core::relay::ports::{
     Batch, BatchOutcome, PublishResult, RelayBroker, Routes, SendFailure, TopicCheck,
 };
 use application_core::wire::WireRecords;
-use domain_core::failure::{Certainty, Failure, FailureClass};
+use domain_core::failure::{Cause, Certainty, Failure, FailureClass};
 use domain_core::identity::LogicalDestinationId;
 use domain_core::lane::Lane;
 use domain_core::topic::TopicIdentity;
@@ -452,9 +452,12 @@ impl SharedState {
         }
 
         // The partition's leader alone may be unreachable, which no probe shows.
-        if failure.class == FailureClass::DeadlineExceeded {
-            let reason = producer.reports().watch.connections.explain_timeout(&failure.reason);
-            failure = Failure::new(failure.certainty, failure.class, reason);
+        if failure.class == FailureClass::DeadlineExceeded
+            && let Some(diagnosis) = producer.reports().watch.connections.failure()
+        {
+            let reason = format!("{}; {diagnosis}", failure.reason);
+            failure =
+                Failure::new(failure.certainty, failure.class, reason).caused_by(Cause::Connection);
         }
 
         self.retire(producer);

@@ -331,9 +331,11 @@ impl ClientContext for Reports {
             self.cluster.request_probe(None);
         } else if code == Code::AllBrokersDown {
             let failure = failure(code, Phase::Send, Some(message));
-            let diagnosis = self.watch.connections.diagnose(&code);
-            let reason = diagnosis.map_or(failure.reason, |diagnosis| diagnosis.reason);
-            let failure = self.cluster.explain(Failure { reason, ..failure });
+            let failure = match self.watch.connections.diagnose(&code) {
+                Some(Failure { reason, cause, .. }) => Failure { reason, cause, ..failure },
+                None => failure,
+            };
+            let failure = self.cluster.explain(failure);
             self.cluster.request_probe(Some(failure));
         }
     }

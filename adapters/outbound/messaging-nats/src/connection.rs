@@ -110,15 +110,12 @@ impl Connection {
             }
         }
 
-        Err(Failure::Refused(self.outage()))
+        Err(self.outage())
     }
 
     /// Says why no server is connected.
-    pub(crate) fn outage(&self) -> String {
-        match &*self.attempt.borrow() {
-            Some(Err(diagnosis)) => format!("not connected to NATS: {diagnosis}"),
-            _ => "not connected to NATS".to_owned(),
-        }
+    pub(crate) fn outage(&self) -> Failure {
+        Failure::Disconnected(self.attempt.borrow().clone().and_then(Result::err))
     }
 
     async fn connect(

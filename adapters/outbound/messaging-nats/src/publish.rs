@@ -5,6 +5,7 @@
 
 use crate::Connection;
 use async_nats::{Message, Request, RequestErrorKind};
+use domain_core::diagnosis::Diagnosis;
 use std::time::Duration;
 use std::time::Instant;
 use tokio::time::timeout;
@@ -21,6 +22,9 @@ pub(crate) enum Failure {
     /// The message was not delivered or stored.
     #[error("{0}")]
     Refused(String),
+    /// The message was not sent, because no server is connected.
+    #[error("not connected to NATS{}", .0.as_ref().map(|why| format!(": {why}")).unwrap_or_default())]
+    Disconnected(Option<Diagnosis>),
     /// The message may have been delivered or stored.
     #[error("{0}")]
     Unknown(String),

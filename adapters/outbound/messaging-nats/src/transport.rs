@@ -14,7 +14,8 @@ use base64::engine::general_purpose::STANDARD;
 use futures_util::future::join_all;
 use nats_core::definition::Consumer;
 use nats_core::ports::{
-    History, Incoming, Outgoing, Page, Published, Response, Source, Subscription, Transport,
+    History, Incoming, MessageTooLarge, Outgoing, Page, Published, Response, Source, Subscription,
+    Transport,
 };
 use serde::Deserialize;
 use serde::de::DeserializeOwned;
@@ -97,8 +98,8 @@ impl Transport for Connection {
 
             match outcome {
                 Ok(()) => Published::Acknowledged,
-                Err(Failure::Refused(reason)) => Published::Refused(reason),
                 Err(Failure::Unknown(reason)) => Published::Unknown(reason),
+                Err(unsent) => Published::Refused(unsent.to_string()),
             }
         });
         join_all(outcomes).await
@@ -116,8 +117,8 @@ impl Transport for Connection {
 
         match answer {
             Ok(message) => response(subject, message),
-            Err(Failure::Refused(reason)) => Response::Refused(reason),
             Err(Failure::Unknown(reason)) => Response::Unknown(reason),
+            Err(unsent) => Response::Refused(unsent.to_string()),
         }
     }
 
@@ -166,7 +167,7 @@ impl Transport for Connection {
         self.stream_info(stream).await.is_some_and(|info| is_full(&info))
     }
 
-    fn check_size(&self, message: &Outgoing) -> Result<(), String> {
+    fn check_size(&self, message: &Outgoing) -> Result<(), MessageTooLarge> {
         let headers = message.stream.as_ref().map_or(0, |stream| {
             let framing = "NATS/1.0\r\nNats-Msg-Id: \r\nNats-Expected-Stream: \r\n\r\n";
             framing.len() + message.message_id.len() + stream.len()
@@ -178,11 +179,7 @@ impl Transport for Connection {
         if size <= limit || self.client.try_server_info().is_none() {
             return Ok(());
         }
-
-        Err(format!(
-            "the message has {size} bytes with its headers, above the server's max_payload of {limit}; \
-             pass a reference to the data, or raise max_payload"
-        ))
+        Err(MessageTooLarge { size, limit })
     }
 
     fn history(&self) -> Option<&dyn History> {

@@ -22,16 +22,13 @@ impl Executor {
 
         let mut judgements = Vec::new();
         for Candidate { subject, peer, payload, value, stored_ms } in candidates {
-            self.setup
-                .evidence
-                .publisher_identity(&route.receiver.channel, peer, now)
-                .map_err(Error::Evidence)?;
+            self.setup.evidence.publisher_identity(&route.receiver.channel, peer, now)?;
 
             let same_peer = || early.iter().filter(|other| other.subject == *subject);
             let judgement = if let Err(violation) =
                 self.validate(Some(&route.receiver.payload), value)
             {
-                self.report_invalid(peer, &violation);
+                self.report_invalid(peer, &violation.to_string());
                 Err(IgnoreReason::Invalid)
             } else if same_peer().any(|other| other.payload == *payload) {
                 Err(IgnoreReason::Duplicate)

@@ -96,12 +96,11 @@ impl Executor {
             if matched.is_ok() && route.receiver.attested {
                 // Without proof that only this peer can use the subject, fail so that the message
                 // is redelivered.
-                let attested = self.setup.evidence.publisher_identity(
+                self.setup.evidence.publisher_identity(
                     &route.receiver.channel,
                     candidate.peer,
                     run.context.now_ms,
-                );
-                attested.map_err(Error::Evidence)?;
+                )?;
             }
             matches.push(matched);
         }

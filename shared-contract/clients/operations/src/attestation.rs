@@ -6,7 +6,7 @@
 //! results as votes.
 
 use nats_core::Error;
-use nats_core::ports::Evidence;
+use nats_core::ports::{Evidence, NoEvidence};
 use outbound_contract_asyncapi::runtime::{self, Runtime, Trust, WithoutEvidence};
 use std::sync::{PoisonError, RwLock};
 
@@ -123,7 +123,7 @@ impl CurrentEvidence {
 
         // This check fails for missing, invalid or expired evidence, whichever operation it names.
         let any_operation = "";
-        self.request_reply(any_operation, now_ms).map_err(Error::Evidence)?;
+        self.request_reply(any_operation, now_ms)?;
         let State::Verified(evidence) = &*self.state.read().unwrap_or_else(PoisonError::into_inner)
         else {
             return Ok(None);
@@ -139,21 +139,24 @@ impl CurrentEvidence {
     }
 
     /// Runs a check against the current evidence, or fails with the reason that it is invalid.
-    fn check(&self, check: impl FnOnce(&dyn Evidence) -> Result<(), String>) -> Result<(), String> {
+    fn check(
+        &self,
+        check: impl FnOnce(&dyn Evidence) -> Result<(), NoEvidence>,
+    ) -> Result<(), NoEvidence> {
         match &*self.state.read().unwrap_or_else(PoisonError::into_inner) {
             State::Without(policy) => check(policy),
             State::Verified(evidence) => check(evidence),
-            State::Invalid(why) => Err(why.clone()),
+            State::Invalid(why) => Err(NoEvidence::Invalid(why.clone())),
         }
     }
 }
 
 impl Evidence for CurrentEvidence {
-    fn publisher_identity(&self, channel: &str, peer: &str, now_ms: u64) -> Result<(), String> {
+    fn publisher_identity(&self, channel: &str, peer: &str, now_ms: u64) -> Result<(), NoEvidence> {
         self.check(|evidence| evidence.publisher_identity(channel, peer, now_ms))
     }
 
-    fn request_reply(&self, operation: &str, now_ms: u64) -> Result<(), String> {
+    fn request_reply(&self, operation: &str, now_ms: u64) -> Result<(), NoEvidence> {
         self.check(|evidence| evidence.request_reply(operation, now_ms))
     }
 }

@@ -20,7 +20,7 @@ pub(crate) use request::Token;
 
 use crate::ffi::sasl;
 use crate::security::Security;
-use domain_core::failure::{Certainty, Failure, FailureClass};
+use domain_core::failure::{Cause, Certainty, Failure, FailureClass};
 use rdkafka::client::{Client, ClientContext};
 use rdkafka::error::{KafkaError, KafkaResult};
 use std::sync::{Arc, Mutex, PoisonError};
@@ -44,7 +44,7 @@ pub(crate) struct TokenSource {
     /// Locked during a fetch, so that concurrent clients cause one request.
     cached: Mutex<Option<Token>>,
     /// Why the latest request of a client for a token failed, if it did.
-    error: Mutex<Option<String>>,
+    error: Mutex<Option<Failure>>,
 }
 
 impl Security {
@@ -78,9 +78,12 @@ impl Security {
 
                 let token = source.token(wall_clock(), Provider::fetch);
                 let Some(owner) = owner.upgrade() else { return };
-                let error = token.and_then(|token| sasl::set_token(client(&owner), &token)).err();
+                let error = match token {
+                    Ok(token) => sasl::set_token(client(&owner), &token).err().map(no_token),
+                    Err(reason) => Some(source.provider.failure(reason)),
+                };
                 if let Some(error) = &error {
-                    sasl::set_token_failure(client(&owner), error);
+                    sasl::set_token_failure(client(&owner), &error.reason);
                 }
                 *source.error.lock().unwrap_or_else(PoisonError::into_inner) = error;
             }
@@ -97,9 +100,7 @@ impl Security {
     /// Why this login has no valid token. librdkafka reports that only once; afterwards requests
     /// just time out.
     pub fn token_failure(&self) -> Option<Failure> {
-        let error =
-            self.token_source()?.error.lock().unwrap_or_else(PoisonError::into_inner).clone()?;
-        Some(Failure::new(Certainty::NotAccepted, FailureClass::AuthenticationFailed, error))
+        self.token_source()?.error.lock().unwrap_or_else(PoisonError::into_inner).clone()
     }
 
     /// Whether both get their tokens in the same way, or neither uses any.
@@ -158,6 +159,14 @@ impl TokenSource {
 }
 
 impl Provider {
+    /// The failure for an error of [`Self::fetch`]. That of an OAuth request has a diagnosis.
+    fn failure(&self, reason: String) -> Failure {
+        match self {
+            Self::OAuth(_) => no_token(reason).caused_by(Cause::Connection),
+            Self::Msk(_) => no_token(reason),
+        }
+    }
+
     fn fetch(&self) -> Result<Token, String> {
         let runtime = tokio::runtime::Builder::new_current_thread()
             .enable_all()
@@ -175,6 +184,10 @@ impl Provider {
         runtime.shutdown_background();
         result.unwrap_or_else(|_| Err(format!("no token was obtained within {FETCH_TIMEOUT:?}")))
     }
+}
+
+fn no_token(reason: String) -> Failure {
+    Failure::new(Certainty::NotAccepted, FailureClass::AuthenticationFailed, reason)
 }
 
 #[expect(clippy::disallowed_methods, reason = "tokens expire by the wall clock")]

@@ -10,7 +10,7 @@ use super::Runtime;
 use super::permissions::User;
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
-use nats_core::ports;
+use nats_core::ports::{self, NoEvidence};
 use ring::signature::{ED25519, UnparsedPublicKey};
 use serde::Deserialize;
 use time::OffsetDateTime;
@@ -172,44 +172,39 @@ impl Evidence {
 
 /// `verify_evidence` has checked all of the contract's subjects, so only the expiry remains.
 impl ports::Evidence for Evidence {
-    fn publisher_identity(&self, _: &str, _: &str, now_ms: u64) -> Result<(), String> {
+    fn publisher_identity(&self, _: &str, _: &str, now_ms: u64) -> Result<(), NoEvidence> {
         self.check_expiry(now_ms)
     }
 
-    fn request_reply(&self, _: &str, now_ms: u64) -> Result<(), String> {
+    fn request_reply(&self, _: &str, now_ms: u64) -> Result<(), NoEvidence> {
         self.check_expiry(now_ms)
     }
 }
 
 impl Evidence {
-    fn check_expiry(&self, now_ms: u64) -> Result<(), String> {
+    fn check_expiry(&self, now_ms: u64) -> Result<(), NoEvidence> {
         if now_ms <= self.expires_at_ms {
             return Ok(());
         }
-        Err(format!(
-            "the NATS evidence expired at {}; sign a new document",
-            self.document.expires_at
-        ))
+        Err(NoEvidence::Expired(self.document.expires_at.clone()))
     }
 }
 
 impl ports::Evidence for WithoutEvidence {
-    fn publisher_identity(&self, _: &str, _: &str, _: u64) -> Result<(), String> {
+    fn publisher_identity(&self, _: &str, _: &str, _: u64) -> Result<(), NoEvidence> {
         self.verdict()
     }
 
-    fn request_reply(&self, _: &str, _: u64) -> Result<(), String> {
+    fn request_reply(&self, _: &str, _: u64) -> Result<(), NoEvidence> {
         self.verdict()
     }
 }
 
 impl WithoutEvidence {
-    fn verdict(self) -> Result<(), String> {
+    fn verdict(self) -> Result<(), NoEvidence> {
         match self {
             Self::Accept => Ok(()),
-            Self::Refuse => Err("there is no evidence of the NATS account's permissions; \
-                                 set nats.evidence and nats.evidence-keys"
-                .to_owned()),
+            Self::Refuse => Err(NoEvidence::Missing),
         }
     }
 }

@@ -6,7 +6,7 @@
 use crate::documents::{Node, reference};
 use crate::schema::Role;
 use nats_core::definition::SchemaId;
-use nats_core::ports::Schemas;
+use nats_core::ports::{Schemas, Violation};
 use serde_json::{Map, Value, json};
 use shared_contract::bounded::{Options, Validator};
 use std::collections::HashMap;
@@ -40,10 +40,12 @@ impl Validators {
 }
 
 impl Schemas for Validators {
-    fn validate(&self, schema: &str, value: &Value) -> Result<(), String> {
-        let validator =
-            self.0.get(schema).ok_or_else(|| format!("the contract has no schema {schema}"))?;
-        let (pointer, reason) = match validator.first_error(value) {
+    fn validate(&self, schema: &str, value: &Value) -> Result<(), Violation> {
+        let validator = self
+            .0
+            .get(schema)
+            .ok_or_else(|| Violation::at_root(format!("the contract has no schema {schema}")))?;
+        let (pointer, rule) = match validator.first_error(value) {
             Ok(None) => return Ok(()),
             Ok(Some(error)) => (
                 error.instance_path().as_str().to_owned(),
@@ -51,11 +53,7 @@ impl Schemas for Validators {
             ),
             Err(error) => (error.pointer.clone(), format!("the value is {error}")),
         };
-
-        Err(match pointer.as_str() {
-            "" => reason,
-            pointer => format!("at {pointer}: {reason}"),
-        })
+        Err(Violation { pointer, rule })
     }
 }
 

@@ -178,7 +178,7 @@ fn with_tree(schema: &str) -> Runtime {
 /// Validates a payload of `sendTree`.
 fn validate_tree(runtime: &Runtime, payload: &Value) -> Result<(), String> {
     let schema = &runtime.contract().senders["sendTree"].payloads[0];
-    runtime.schemas().validate(schema, payload)
+    runtime.schemas().validate(schema, payload).map_err(|violation| violation.to_string())
 }
 
 /// Two alternatives of the union are recursive. A validator that followed both at every level would
@@ -293,7 +293,7 @@ fn evidence_counts_only_as_signed_and_until_it_expires() {
     // It holds up to and including the millisecond of its expiry, for answers and for replies.
     let trusts_answer_at = |now_ms| evidence.publisher_identity("answer", "north", now_ms);
     assert_eq!(trusts_answer_at(EXPIRES_AT_MS), Ok(()));
-    assert!(trusts_answer_at(EXPIRES_AT_MS + 1).unwrap_err().contains("expired"));
+    assert!(trusts_answer_at(EXPIRES_AT_MS + 1).unwrap_err().to_string().contains("expired"));
     assert!(evidence.request_reply("getPlan", EXPIRES_AT_MS + 1).is_err());
 
     // The signature of another document does not count.

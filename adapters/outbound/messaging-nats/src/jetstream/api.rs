@@ -7,7 +7,7 @@ use crate::acknowledgement::ApiError;
 use crate::publish::{self, DUPLICATE_IN_PROGRESS, TIMEOUT};
 use async_nats::Request;
 use domain_core::diagnosis::Step;
-use domain_core::failure::{Certainty, Failure, FailureClass};
+use domain_core::failure::{Cause, Certainty, Failure, FailureClass};
 use domain_core::topic::TopicIdentity;
 use domain_core::verification::Cleanup;
 use serde::Deserialize;
@@ -147,14 +147,23 @@ pub(super) fn denied(certainty: Certainty, subject: &str) -> Failure {
 /// Waits for the first attempt to connect, and fails during an outage.
 pub(super) async fn require_connected(connection: &Connection) -> Result<(), Failure> {
     connection.require_connected().await.map_err(|failure| {
-        let reason = failure.to_string();
-        let class = match Step::named_in(&reason) {
-            Some(Step::Login) => FailureClass::AuthenticationFailed,
-            Some(Step::Tls) => FailureClass::TlsFailed,
+        let class = match &failure {
+            publish::Failure::Disconnected(Some(diagnosis)) => match diagnosis.step() {
+                Step::Login => FailureClass::AuthenticationFailed,
+                Step::Tls => FailureClass::TlsFailed,
+                _ => FailureClass::BrokerUnavailable,
+            },
             _ => FailureClass::BrokerUnavailable,
         };
-        rejected(class, reason)
+        Failure { class, ..unsent(&failure) }
     })
+}
+
+/// The failure of a message or request that was certainly not delivered.
+pub(super) fn unsent(failure: &publish::Failure) -> Failure {
+    let is_diagnosed = matches!(failure, publish::Failure::Disconnected(Some(_)));
+    let cause = is_diagnosed.then_some(Cause::Connection);
+    Failure { cause, ..rejected(FailureClass::BrokerUnavailable, failure.to_string()) }
 }
 
 /// Awaits the response to a message or an API request on `subject`.
@@ -175,9 +184,10 @@ pub(super) async fn exchange<T>(
             FailureClass::DeadlineExceeded,
             format!("{subject}: {reason}"),
         ),
-        publish::Failure::Refused(_) => {
-            rejected(FailureClass::BrokerUnavailable, format!("{subject}: {failure}"))
-        }
+        publish::Failure::Refused(_) | publish::Failure::Disconnected(_) => Failure {
+            cause: unsent(&failure).cause,
+            ..rejected(FailureClass::BrokerUnavailable, format!("{subject}: {failure}"))
+        },
     })
 }
 

@@ -164,7 +164,7 @@ impl RelayBroker for JetStream {
             return Ok(());
         }
         self.monitor.probe_now.notify_one();
-        Err(rejected(FailureClass::BrokerUnavailable, state.connection.outage()))
+        Err(super::api::unsent(&state.connection.outage()))
     }
 
     /// Any partition is ready: a destination that has moved here from Kafka keeps its old lanes.

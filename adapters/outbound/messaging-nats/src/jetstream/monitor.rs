@@ -91,7 +91,8 @@ impl Probe {
 
         Self {
             servers: outage.map_or(Ok(()), |failure| {
-                Err(rejected(FailureClass::BrokerUnavailable, &failure.reason))
+                let unavailable = rejected(FailureClass::BrokerUnavailable, &failure.reason);
+                Err(Failure { cause: failure.cause, ..unavailable })
             }),
             streams: bindings.iter().map(|(id, binding)| (id.clone(), usable(binding))).collect(),
         }

@@ -8,7 +8,7 @@
 
 use nats_core::definition::*;
 use nats_core::interaction::{CompletionMode, Quorum, Rule, Unit};
-use nats_core::ports::Schemas;
+use nats_core::ports::{Schemas, Violation};
 use nats_core::subject::{Alphabet, Domain, First, Shape};
 use serde_json::{Value, json};
 
@@ -27,14 +27,14 @@ pub(crate) const TWO_THIRDS: CompletionMode =
 pub(crate) struct PlainSchemas;
 
 impl Schemas for PlainSchemas {
-    fn validate(&self, schema: &str, value: &Value) -> Result<(), String> {
+    fn validate(&self, schema: &str, value: &Value) -> Result<(), Violation> {
         let valid = match schema {
             "string" => value.is_string(),
             "answer" => value["approved"].is_boolean(),
             "verdict" => value["approvals"].is_u64(),
             _ => true,
         };
-        valid.then_some(()).ok_or_else(|| format!("not a valid {schema}"))
+        valid.then_some(()).ok_or_else(|| Violation::at_root(format!("not a valid {schema}")))
     }
 }
 

@@ -96,12 +96,15 @@ impl Shared {
 }
 
 impl Evidence for Shared {
-    fn publisher_identity(&self, _: &str, _: &str, now_ms: u64) -> Result<(), String> {
+    fn publisher_identity(&self, _: &str, _: &str, now_ms: u64) -> Result<(), NoEvidence> {
         self.request_reply("", now_ms)
     }
 
-    fn request_reply(&self, _: &str, _: u64) -> Result<(), String> {
-        self.attested.load(Relaxed).then_some(()).ok_or_else(|| "the evidence has expired".into())
+    fn request_reply(&self, _: &str, _: u64) -> Result<(), NoEvidence> {
+        self.attested
+            .load(Relaxed)
+            .then_some(())
+            .ok_or_else(|| NoEvidence::Invalid("the evidence has expired".into()))
     }
 }
 

@@ -1,8 +1,7 @@
 //! Decodes the SQL stores' rows for events, their delivery attempts and the outbox's status.
 //!
 //! The column `head` has the metadata of an event's JSON envelope. `blocks` counts the events that
-//! are parked behind a failed one, and `scopes` counts aggregates. A *lane* is the part of the
-//! outbox that goes to one partition.
+//! are parked behind a failed one, and `scopes` counts aggregates.
 
 use super::{Decoded, Row, unknown};
 use crate::operator::ports::{
@@ -206,9 +205,6 @@ pub fn failure<'r>(row: impl Row<'r>) -> Decoded<Option<Failure>> {
         return Ok(None);
     };
     let certainty = row.optional_variant("certainty", Certainty::from_name)?;
-    Ok(Some(Failure {
-        certainty: certainty.unwrap_or(Certainty::Indeterminate),
-        class,
-        reason: row.get("reason")?,
-    }))
+    let certainty = certainty.unwrap_or(Certainty::Indeterminate);
+    Ok(Some(Failure::stored(certainty, class, row.get("reason")?)))
 }

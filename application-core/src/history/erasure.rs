@@ -35,7 +35,7 @@ impl History {
         justification: Justification,
         subject: &ErasureSubject,
     ) -> Result<ActionOutcome, Denial> {
-        Ok(submit(self, principal, id, without_approval(justification), subject).await??)
+        Ok(submit(self, principal, id, without_approval(justification), subject.clone()).await??)
     }
 
     /// Approves, applies or cancels an erasure. A denial is audited.
@@ -49,7 +49,7 @@ impl History {
         justification: Justification,
         request: &ErasureStepCommand,
     ) -> Result<Result<ActionOutcome, ErasureRefusal>, Denial> {
-        submit(self, principal, id, without_approval(justification), request).await
+        submit(self, principal, id, without_approval(justification), request.clone()).await
     }
 
     /// The latest erasures, of one aggregate id or of any, that the principal may see.

@@ -1,39 +1,20 @@
 //! Authorizes the preview and status of a republish, the bulk action that sends delivered events
 //! again.
 //!
-//! `submit` checks an `Action`'s requirements, and calls it at most once per idempotency key `id`.
-//! A `Denial` is a failed authorization or lookup, and a refusal is the store's rejection.
-//!
 //! Invariant: the filter is narrowed to the principal's destinations and tenants before it is
 //! stored.
 
 use super::History;
 use crate::history::ports::republish::{RepublishRefusal, RepublishSelection, RepublishStatus};
 use crate::operator::access::{may_read, within_reach};
-use crate::operator::action::{Action, Requirements, submit};
+use crate::operator::action::{Action, Requirements};
 use crate::operator::ports::{ActionContext, ActionOutcome, BulkStatus};
-use crate::operator::{Denial, Justification, Principal};
+use crate::operator::{Denial, Principal};
 use domain_core::identity::CommandId;
 use domain_core::permission::Permission;
 use std::collections::BTreeMap;
 
 impl History {
-    /// Previews a republish as the bulk action `id`. A denial is audited.
-    ///
-    /// # Errors
-    /// [`Denial`], which is [`Denial::Unknown`] if the store cannot republish; inside, why the
-    /// selection was rejected.
-    pub async fn preview_republish(
-        &self,
-        principal: &Principal,
-        id: &CommandId,
-        justification: Justification,
-        mut selection: RepublishSelection,
-    ) -> Result<Result<ActionOutcome, RepublishRefusal>, Denial> {
-        selection.filter.events = within_reach(principal, selection.filter.events);
-        submit(self, principal, id, justification, &selection).await
-    }
-
     /// The details of those bulk actions that are republishes, by id.
     pub async fn republish_statuses(
         &self,
@@ -53,6 +34,10 @@ impl History {
 impl Action for RepublishSelection {
     type UseCases = History;
     type Refusal = RepublishRefusal;
+
+    fn narrow(&mut self, principal: &Principal) {
+        self.filter.events = within_reach(principal, std::mem::take(&mut self.filter.events));
+    }
 
     /// The audit entry's action and subject.
     fn audited_as(&self, id: &CommandId) -> (String, String) {

@@ -28,7 +28,7 @@ impl History {
         justification: Justification,
         request: &VerificationRequest,
     ) -> Result<ActionOutcome, Denial> {
-        Ok(submit(self, principal, id, justification, request).await??)
+        Ok(submit(self, principal, id, justification, request.clone()).await??)
     }
 
     /// The latest verifications that the principal may see.

@@ -19,11 +19,14 @@ use domain_core::permission::Permission;
 
 /// The parts of the pipeline that differ between actions.
 #[async_trait]
-pub(crate) trait Action: Sync {
+pub trait Action: Sync {
     /// The use cases that hold its ports.
     type UseCases: AsRef<Operators> + Sync;
     /// Why the store rejects it.
     type Refusal: From<Refusal> + Send;
+
+    /// Narrows a selection to the principal's destinations and tenants.
+    fn narrow(&mut self, _: &Principal) {}
 
     /// Its name and its subject in the audit log.
     fn audited_as(&self, id: &CommandId) -> (String, String);
@@ -52,7 +55,7 @@ pub(crate) trait Action: Sync {
 }
 
 /// The permissions and approval that one request needs.
-pub(crate) struct Requirements {
+pub struct Requirements {
     /// The permissions. The audit log names the last.
     pub(crate) permissions: &'static [Permission],
     /// Whether the principal's destinations and tenants cover everything that the action affects.
@@ -104,14 +107,18 @@ impl Justification {
     }
 }
 
-/// Runs an action at most once per idempotency key `id`.
-pub(crate) async fn submit<A: Action>(
+/// Runs an action if the principal is permitted to, at most once per idempotency key `id`.
+///
+/// # Errors
+/// [`Denial`], which is audited; inside, why the action was rejected.
+pub async fn submit<A: Action>(
     use_cases: &A::UseCases,
     principal: &Principal,
     id: &CommandId,
     justification: Justification,
-    action: &A,
+    mut action: A,
 ) -> Result<Result<ActionOutcome, A::Refusal>, Denial> {
+    action.narrow(principal);
     let operators = use_cases.as_ref();
     let (name, subject) = action.audited_as(id);
     let authorized = action.requirements(use_cases, principal).await.and_then(|required| {

@@ -1,13 +1,7 @@
 //! The transactional half of the action pipeline: deduplicate, apply, audit. Stores implement their
-//! operator ports with these functions; callers use [`Operators`](super::Operators). A request is
-//! stored (admitted) as a command under its idempotency key, and the `Receipt` says whether it is
-//! new, a duplicate or a conflict.
-//!
-//! | Function | Does |
-//! |---|---|
-//! | `apply_once` | Everything, for any `Effect`. Start there. |
-//! | [`perform`] | `apply_once` for an [`OperatorAction`]. |
-//! | [`conclude`] | Only the part after the changes, for a store that has made them itself. |
+//! operator ports with [`apply_once`]; callers use [`submit`](super::submit). A request is stored
+//! (admitted) as a command under its idempotency key, and the `Receipt` says whether it is new, a
+//! duplicate or a conflict.
 //!
 //! Invariant: an action, its audit entry and its saved outcome commit together. A rejected or
 //! repeated action leaves no trace, because the store rolls back unless [`should_commit`] is true.
@@ -28,6 +22,7 @@ use domain_core::delivery::{Disposition, State};
 use domain_core::failure::FailureClass;
 use domain_core::identity::CommandId;
 use serde_json::Value;
+use std::time::Duration;
 
 /// A transaction that supports every operator action.
 pub trait ActionTransaction:
@@ -75,6 +70,16 @@ pub trait Effect<T: CommandTransaction>: Sync {
         id: &CommandId,
         context: &ActionContext,
     ) -> Result<Result<Value, Self::Refusal>, T::Error>;
+
+    /// If the action must first wait for the open transactions that have appended, its time limit.
+    fn append_wait(&self) -> Option<Duration> {
+        None
+    }
+
+    /// Makes the checks that read a payload, which a store allows only after the audit entry.
+    async fn check_audited(&self, _tx: &mut T) -> Result<Result<(), Self::Refusal>, T::Error> {
+        Ok(Ok(()))
+    }
 }
 
 #[async_trait::async_trait]
@@ -89,6 +94,25 @@ impl<T: ActionTransaction> Effect<T> for OperatorAction {
     ) -> Result<Result<Value, Refusal>, T::Error> {
         let applied = to_port(make_changes(tx, id, context, self).await)?;
         Ok(applied.map(|outcome| outcome.unwrap_or_else(|| self.facts())))
+    }
+
+    fn append_wait(&self) -> Option<Duration> {
+        match self {
+            Self::Admission { wait, .. } | Self::Epoch { wait, .. } => Some(*wait),
+            _ => None,
+        }
+    }
+
+    /// A compensation replaces a failed event with another, which must be valid.
+    async fn check_audited(&self, tx: &mut T) -> Result<Result<(), Refusal>, T::Error> {
+        if let Self::Dispose(request) = self
+            && request.disposition == Disposition::Compensate
+            && let Some(compensating) = &request.compensating_event
+            && !tx.has_valid_payload(compensating).await?
+        {
+            return Ok(Err(Refusal::NoCompensation));
+        }
+        Ok(Ok(()))
     }
 }
 
@@ -108,57 +132,13 @@ pub async fn apply_once<T: CommandTransaction, E: Effect<T>>(
     subject: &str,
     effect: &E,
 ) -> Result<Result<ActionOutcome, E::Refusal>, T::Error> {
+    let id = &command.id;
     let applied = match receipt {
-        None | Some(Receipt::Accepted(_)) => effect.apply(tx, &command.id, context).await?,
-        // The key is in use, so `admit_and_audit` answers without this value.
+        None | Some(Receipt::Accepted(_)) => effect.apply(tx, id, context).await?,
+        // The key is in use, so the receipt decides the answer.
         Some(_) => Ok(Value::Null),
     };
-    admit_and_audit(tx, command, receipt, context, subject, applied).await
-}
 
-/// Applies and audits an [`OperatorAction`], or returns the saved outcome if `command` repeats an
-/// earlier one.
-///
-/// `receipt` is the result of the store's own lookup or admission of the command, if it made one.
-///
-/// # Errors
-/// The store's error; inside, why the action was rejected.
-pub async fn perform<T: ActionTransaction>(
-    tx: &mut T,
-    command: &Command,
-    receipt: Option<Receipt>,
-    context: &ActionContext,
-    action: &OperatorAction,
-) -> Result<Result<ActionOutcome, Refusal>, T::Error> {
-    let subject = action.subject(&command.id);
-    apply_once(tx, command, receipt, context, &subject, action).await
-}
-
-/// The second half of [`perform`], for an action that the store has applied itself.
-///
-/// # Errors
-/// As [`perform`].
-pub async fn conclude<T: CommandTransaction>(
-    tx: &mut T,
-    command: &Command,
-    receipt: Option<Receipt>,
-    context: &ActionContext,
-    subject: &str,
-    applied: Result<Value, Refusal>,
-) -> Result<Result<ActionOutcome, Refusal>, T::Error> {
-    admit_and_audit(tx, command, receipt, context, subject, applied).await
-}
-
-/// Admits the command, audits the action and saves its outcome.
-async fn admit_and_audit<T: CommandTransaction, R: From<Refusal>>(
-    tx: &mut T,
-    command: &Command,
-    receipt: Option<Receipt>,
-    context: &ActionContext,
-    subject: &str,
-    applied: Result<Value, R>,
-) -> Result<Result<ActionOutcome, R>, T::Error> {
-    let id = &command.id;
     // Check the key even after a rejection, which a concurrent duplicate that succeeded may have
     // caused.
     let receipt = match receipt {
@@ -187,11 +167,12 @@ async fn admit_and_audit<T: CommandTransaction, R: From<Refusal>>(
 
     let outcome = outcome.to_string();
     tx.complete(command, &outcome).await?;
-    Ok(Ok(ActionOutcome { outcome, again: false }))
+    let checked = effect.check_audited(tx).await?;
+    Ok(checked.map(|()| ActionOutcome { outcome, again: false }))
 }
 
 /// Whether the transaction that produced `result` must be committed rather than rolled back.
-pub fn should_commit(result: &Result<ActionOutcome, Refusal>) -> bool {
+pub fn should_commit<R>(result: &Result<ActionOutcome, R>) -> bool {
     result.as_ref().is_ok_and(|outcome| !outcome.again)
 }
 

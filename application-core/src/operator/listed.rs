@@ -1,40 +1,23 @@
 //! Authorizes the preview of a destructive bulk action on events or held records that the operator
-//! lists by id. A *held record* is one that a consumer could not apply.
-//!
-//! `submit` checks an `Action`'s requirements, and calls it at most once per idempotency key `id`.
-//! A principal's *reach* is the destinations and tenants that its roles cover.
+//! lists by id. Nothing changes until a second operator has approved it and it is applied.
 
 use super::access::within_reach;
-use super::action::{Action, Requirements, submit};
+use super::action::{Action, Requirements};
 use super::actions::Rejection;
 use super::ports::listed::{ListedItems, ListedSelection};
 use super::ports::{ActionContext, ActionOutcome};
-use super::{Denial, Justification, Operators, Principal};
+use super::{Denial, Operators, Principal};
 use domain_core::identity::CommandId;
 use domain_core::permission::Permission;
-
-impl Operators {
-    /// Previews the bulk action `id`.
-    /// Nothing changes until a second operator has approved it and it is applied.
-    ///
-    /// # Errors
-    /// [`Denial`]; inside, why the selection was rejected.
-    pub async fn select_listed(
-        &self,
-        principal: &Principal,
-        id: &CommandId,
-        justification: Justification,
-        mut selection: ListedSelection,
-    ) -> Result<Result<ActionOutcome, Rejection>, Denial> {
-        selection.filter = within_reach(principal, selection.filter);
-        submit(self, principal, id, justification, &selection).await
-    }
-}
 
 #[async_trait::async_trait]
 impl Action for ListedSelection {
     type UseCases = Operators;
     type Refusal = Rejection;
+
+    fn narrow(&mut self, principal: &Principal) {
+        self.filter = within_reach(principal, std::mem::take(&mut self.filter));
+    }
 
     /// The audit entry's action and subject.
     fn audited_as(&self, id: &CommandId) -> (String, String) {

@@ -1,5 +1,5 @@
 //! Operator actions and queries.
-//! [`Operators`] is the only way from an interface to the operators' ports.
+//! [`Operators`] and [`submit`] are the only ways from an interface to the operators' ports.
 //!
 //! Every action goes through the pipeline in `action.rs`, whose transactional half is [`execute`].
 //! `approval.rs` has the two-person rule, and `actions/` has one descriptor per file.
@@ -16,7 +16,7 @@ mod audited_approval;
 mod available;
 pub mod execute;
 mod export;
-mod invoke;
+mod invocation;
 mod listed;
 mod outbox;
 mod payload;
@@ -30,7 +30,7 @@ mod scheduled;
 mod subscriptions;
 
 pub use access::Denial;
-pub use action::Justification;
+pub use action::{Justification, submit};
 pub use audited_approval::Approval;
 pub use available::{AvailableActions, RequeueObstacle};
 pub use outbox::ActionRequest;

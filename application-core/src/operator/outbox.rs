@@ -2,8 +2,8 @@
 //! replays.
 //!
 //! A *principal* is an authenticated operator, and its *reach* is the destinations and tenants that
-//! its roles cover. A *disposition* is an action on one event, such as requeue or skip. A
-//! destructive action needs a ticket reference or, for many items, a second operator's approval.
+//! its roles cover. A destructive action needs a ticket reference or, for many items, a second
+//! operator's approval.
 //!
 //! `seen` reads an event, and fails with `Denial::Unknown` if the principal may not see it.
 //! `SecondOperator`'s `other_than` names the operator whom the principal must not be.
@@ -44,11 +44,7 @@ impl Operators {
         principal: &Principal,
         request: ActionRequest,
     ) -> Result<ActionOutcome, Denial> {
-        let mut action = request.action;
-        if let OperatorAction::Select(selection) = &mut action {
-            selection.filter = within_reach(principal, std::mem::take(&mut selection.filter));
-        }
-        Ok(submit(self, principal, &request.id, request.why, &action).await??)
+        Ok(submit(self, principal, &request.id, request.why, request.action).await??)
     }
 
     /// Checks that the event of a disposition, and its compensating event, are within the
@@ -77,6 +73,12 @@ impl Operators {
 impl Action for OperatorAction {
     type UseCases = Operators;
     type Refusal = Refusal;
+
+    fn narrow(&mut self, principal: &Principal) {
+        if let Self::Select(selection) = self {
+            selection.filter = within_reach(principal, std::mem::take(&mut selection.filter));
+        }
+    }
 
     fn audited_as(&self, id: &CommandId) -> (String, String) {
         (self.name().to_string(), self.subject(id).into_owned())

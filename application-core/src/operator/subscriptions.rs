@@ -117,7 +117,7 @@ impl Operators {
         justification: Justification,
         action: &SubscriptionAction,
     ) -> Result<ActionOutcome, Denial> {
-        Ok(submit(self, principal, id, justification, action).await??)
+        Ok(submit(self, principal, id, justification, action.clone()).await??)
     }
 
     /// Returns a stored record's failed attempts. A response can quote the payload, so this needs

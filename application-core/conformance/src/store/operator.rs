@@ -57,7 +57,10 @@ impl OperatorStore for FakeStore {
         let mut tables = self.tables();
         let earlier_receipt = tables.known(&command);
         let mut tx = self.transaction(&mut tables);
-        Ok(immediately(execute::perform(&mut tx, &command, earlier_receipt, context, action)))
+        let subject = action.subject(id);
+        let applied =
+            execute::apply_once(&mut tx, &command, earlier_receipt, context, &subject, action);
+        Ok(immediately(applied))
     }
 
     async fn advance(&self, most: u32) -> Result<u32, StoreError> {
@@ -263,6 +266,10 @@ impl EventTransaction for Tx<'_> {
                 aggregate_id: String::new(),
             }
         }))
+    }
+
+    async fn has_valid_payload(&mut self, _: &EventId) -> Result<bool> {
+        Ok(true)
     }
 
     async fn is_caused_by(&mut self, id: Option<&EventId>, cause: &EventId) -> Result<bool> {

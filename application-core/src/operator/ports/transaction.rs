@@ -2,9 +2,7 @@
 //! [`crate::operator::execute`] decides which to run.
 //!
 //! A *disposition* is an action on one event, such as requeue or skip, and a *bulk action* applies
-//! one to many items. Later events of a failed event's aggregate are *parked* behind it. A *lane*
-//! is the part of the outbox that goes to one partition. The *authority* is the system that
-//! publishes the outbox, and each change of it starts an *epoch*.
+//! one to many items. Later events of a failed event's aggregate are *parked* behind it.
 //!
 //! Invariant: all calls belong to one transaction, which the store begins and ends. Each method
 //! takes the locks that it needs, in the store's lock order, and holds them until the transaction
@@ -112,6 +110,10 @@ pub trait EventTransaction: CommandTransaction {
         id: Option<&EventId>,
         cause: &EventId,
     ) -> Result<bool, Self::Error>;
+
+    /// Whether the relay will accept an event's payload. It is called after the action's audit
+    /// entry. A store that cannot validate payloads answers `true`.
+    async fn has_valid_payload(&mut self, id: &EventId) -> Result<bool, Self::Error>;
 
     /// The hash of the event's schema, or `None` if the store does not have its contract.
     async fn schema_hash(&mut self, event: &StoredEvent) -> Result<Option<String>, Self::Error>;

@@ -1,7 +1,7 @@
 //! Locks and updates one event for an operator action, such as a requeue, skip, compensation or
 //! legal hold.
 
-use super::view;
+use super::{compensation, view};
 use crate::errors::Result;
 use crate::store::Tx;
 use application_core::operator::ports::{DeliveryStatus, EventTransaction, StoredEvent};
@@ -17,6 +17,10 @@ impl EventTransaction for Tx {
                  WHERE e.event_id = $1 ORDER BY l.lane FOR NO KEY UPDATE OF l";
         self.execute(sqlx::query(lock).bind(id.as_str())).await?;
         view::event(self, id).await
+    }
+
+    async fn has_valid_payload(&mut self, id: &EventId) -> Result<bool> {
+        compensation::is_valid(self, id).await
     }
 
     /// Whether event `id` can compensate for `cause`: it names `cause` as its causation id, has the

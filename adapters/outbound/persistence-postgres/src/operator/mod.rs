@@ -32,10 +32,7 @@ pub(crate) mod transaction;
 pub(crate) mod view;
 
 use crate::PostgresStore;
-use crate::errors::Result;
 use crate::history::republish;
-use crate::sessions::commands;
-use crate::store::Tx;
 use application_core::operator::actions::{Invocation, Rejection};
 use application_core::operator::execute;
 use application_core::operator::ports::export::ExportPage;
@@ -46,11 +43,10 @@ use application_core::operator::ports::{
 };
 use application_core::store::StoreError;
 use domain_core::audit::AuditEntry;
-use domain_core::delivery::Disposition;
 use domain_core::hashing::Sha256Digest;
 use domain_core::identity::{CommandId, EventId};
 use std::time::Duration;
-use transaction::{SELECTING, finish};
+use transaction::SELECTING;
 
 #[async_trait::async_trait]
 impl OperatorStore for PostgresStore {
@@ -60,13 +56,12 @@ impl OperatorStore for PostgresStore {
         context: &ActionContext,
         action: &OperatorAction,
     ) -> Result<Result<ActionOutcome, Refusal>, StoreError> {
-        // The time that the action may take beyond the store's deadline.
-        let wait = match action {
-            OperatorAction::Admission { wait, .. } | OperatorAction::Epoch { wait, .. } => *wait,
+        let extra = match action {
             OperatorAction::Select(_) => SELECTING,
             _ => Duration::ZERO,
         };
-        self.run_for(self.deadline + wait, async |tx| perform(tx, id, context, action).await).await
+        let command = action.command(id, context);
+        self.run_action(extra, &command, context, &action.subject(id), action).await
     }
 
     async fn invoke(
@@ -183,46 +178,4 @@ impl OperatorStore for PostgresStore {
     async fn retention_step(&self, retention: &Retention) -> Result<RetentionStep, StoreError> {
         self.run(async |tx| retention::step(tx, retention).await).await
     }
-}
-
-/// Applies an action once per command id, and commits it unless it is refused or repeated.
-async fn perform(
-    mut tx: Tx,
-    id: &CommandId,
-    context: &ActionContext,
-    action: &OperatorAction,
-) -> Result<Result<ActionOutcome, Refusal>> {
-    let command = action.command(id, context);
-    // A repeated request takes no locks.
-    let mut known = commands::known(&mut tx, &command).await?;
-
-    // Freezing or unfreezing appends (`Admission`), and changing the publisher (`Epoch`), must
-    // first wait for the transactions that have appended.
-    if let (None, OperatorAction::Admission { wait, .. } | OperatorAction::Epoch { wait, .. }) =
-        (&known, action)
-    {
-        let mut wait = *wait;
-        // `Busy` would be wrong while a duplicate may still commit.
-        // Waiting for it uses up the timeout.
-        if gate::await_duplicate(&mut tx, id).await? {
-            wait = Duration::ZERO;
-            known = commands::known(&mut tx, &command).await?;
-        }
-        if known.is_none() && !gate::block_appends(&mut tx, wait).await? {
-            return Ok(Err(Refusal::Busy));
-        }
-    }
-
-    let mut result = execute::perform(&mut tx, &command, known, context, action).await?;
-    // A compensation replaces a failed event with another, which must be valid. That is checked
-    // last, because the payload can be read only after the action's audit row.
-    if let OperatorAction::Dispose(request) = action
-        && let (Disposition::Compensate, Some(compensating)) =
-            (request.disposition, &request.compensating_event)
-        && execute::should_commit(&result)
-        && !compensation::is_valid(&mut tx, compensating).await?
-    {
-        result = Err(Refusal::NoCompensation);
-    }
-    finish(tx, result).await
 }

@@ -1,12 +1,14 @@
 //! The transaction in which an operator action is deduplicated, applied and audited.
 
-use super::audit;
+use super::{audit, gate};
 use crate::PostgresStore;
 use crate::errors::{Fault, Result};
 use crate::sessions::commands;
 use crate::store::Tx;
-use application_core::operator::execute::{Effect, apply_once};
-use application_core::operator::ports::{ActionContext, ActionOutcome, CommandTransaction};
+use application_core::operator::execute::{Effect, apply_once, should_commit};
+use application_core::operator::ports::{
+    ActionContext, ActionOutcome, CommandTransaction, Refusal,
+};
 use application_core::store::StoreError;
 use domain_core::audit::AuditEntry;
 use domain_core::command::{Command, Receipt, UpdateKind};
@@ -28,26 +30,33 @@ impl PostgresStore {
         subject: &str,
         effect: &E,
     ) -> Result<Result<ActionOutcome, E::Refusal>, StoreError> {
-        self.run_for(self.deadline + extra, async |mut tx| {
+        let append_wait = effect.append_wait();
+        self.run_for(self.deadline + extra + append_wait.unwrap_or_default(), async |mut tx| {
             // A repeated request takes no locks.
-            let known = commands::known(&mut tx, command).await?;
+            let mut known = commands::known(&mut tx, command).await?;
+
+            if let (None, Some(mut wait)) = (known, append_wait) {
+                // `Busy` would be wrong while a duplicate may still commit.
+                // Waiting for it uses up the timeout.
+                if gate::await_duplicate(&mut tx, &command.id).await? {
+                    wait = Duration::ZERO;
+                    known = commands::known(&mut tx, command).await?;
+                }
+                if known.is_none() && !gate::block_appends(&mut tx, wait).await? {
+                    return Ok(Err(Refusal::Busy.into()));
+                }
+            }
+
             let result = apply_once(&mut tx, command, known, context, subject, effect).await?;
-            finish(tx, result).await
+            if should_commit(&result) {
+                tx.commit().await?;
+            } else {
+                tx.rollback().await?;
+            }
+            Ok(result)
         })
         .await
     }
-}
-
-/// Commits an action that was applied, and rolls back one that was rejected or a duplicate.
-pub(super) async fn finish<R>(
-    tx: Tx,
-    result: Result<ActionOutcome, R>,
-) -> Result<Result<ActionOutcome, R>> {
-    match &result {
-        Ok(outcome) if !outcome.again => tx.commit().await?,
-        _ => tx.rollback().await?,
-    }
-    Ok(result)
 }
 
 #[async_trait::async_trait]

@@ -15,7 +15,7 @@ use application_core::operator::ports::{
     ActionContext, BulkStatus, Filter, OperatorAction, OperatorStore as _, OperatorView as _,
     Refusal,
 };
-use application_core::operator::{Justification, Operators, Principal, Reach};
+use application_core::operator::{Justification, Operators, Principal, Reach, submit};
 use application_core::relay::ports::WriteOutcome;
 use conformance::fixture::HORIZON;
 use domain_core::bulk::{BulkState, BulkStep};
@@ -470,7 +470,7 @@ fn selects_only_the_tenants_of_the_principal() {
                 },
                 ..RepublishFilter::default()
             });
-            history.preview_republish(&operator, &republish_id(), why, selection).await
+            submit(&history, &operator, &republish_id(), why, selection).await
         };
         preview(&[Permission::Read]).await.expect_err("denied");
 

@@ -13,6 +13,10 @@ impl EventTransaction for Tx<'_> {
         view::event(&mut *self.0, id).await
     }
 
+    async fn has_valid_payload(&mut self, _: &EventId) -> Result<bool> {
+        Ok(true)
+    }
+
     /// Whether the event `id` can compensate `cause`: it names that as its cause, has the same
     /// tenant, and has neither failed nor been abandoned.
     async fn is_caused_by(&mut self, id: Option<&EventId>, cause: &EventId) -> Result<bool> {

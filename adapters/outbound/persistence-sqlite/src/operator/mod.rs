@@ -155,9 +155,10 @@ async fn perform(
         begun => begun?,
     };
     let command = action.command(id, context);
-    let receipt = commands::admit(&mut tx, &command).await?;
+    let receipt = Some(commands::admit(&mut tx, &command).await?);
+    let subject = action.subject(id);
     let result =
-        execute::perform(&mut Tx(&mut tx), &command, Some(receipt), context, action).await?;
+        execute::apply_once(&mut Tx(&mut tx), &command, receipt, context, &subject, action).await?;
     if execute::should_commit(&result) {
         commit(tx).await?;
     }

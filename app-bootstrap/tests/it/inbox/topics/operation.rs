@@ -18,7 +18,7 @@ use application_core::inbox::ports::{
 use application_core::operator::actions::{ActionKind, Invocation};
 use application_core::operator::ports::OperatorAction;
 use application_core::operator::{
-    ActionRequest, Denial, Justification, Operators, Principal, Reach,
+    ActionRequest, Denial, Justification, Operators, Principal, Reach, submit,
 };
 use domain_core::bulk::BulkStep;
 use domain_core::inbox::{Trouble, TroubleClass};
@@ -324,7 +324,8 @@ async fn failed_attempts_need_the_payload_permission_and_are_audited() {
         Invocation::new(ActionKind::ResetSubscription, |_| Some("billing")).unwrap(),
         Invocation::new(ActionKind::ForceHandover, |_| Some("shop-events")).unwrap(),
     ] {
-        let act = async |principal| operators.invoke(principal, &id, why.clone(), &action).await;
+        let act =
+            async |principal| submit(&operators, principal, &id, why.clone(), action.clone()).await;
         assert!(matches!(act(&reader).await, Err(Denial::Missing(Permission::Control))));
         assert!(matches!(act(&limited).await, Err(Denial::Beyond)));
     }

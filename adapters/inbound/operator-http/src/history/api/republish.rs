@@ -10,6 +10,7 @@ use crate::operator::api::actions::respond;
 use application_core::history::ports::republish as port;
 use application_core::history::ports::republish::{RepublishRefusal, RepublishSelection};
 use application_core::operator::ports::Filter;
+use application_core::operator::submit;
 use axum::extract::State;
 use axum::response::Response;
 use domain_core::identity::{AggregateId, CommandId, LogicalDestinationId, TenantScope};
@@ -32,7 +33,7 @@ pub(crate) async fn republish(
         canary: request.canary,
         rate: request.rate,
     };
-    let preview = api.history.preview_republish(&principal, &key, request.why()?, selection);
+    let preview = submit(&api.history, &principal, &key, request.why()?, selection);
     Ok(respond(preview.await?.map_err(problem)?))
 }
 

@@ -7,6 +7,7 @@ use crate::api::problem::{ApiError, Code};
 use crate::api::request::{Key, PathId, Reasoned as _, Who, read_json};
 use crate::api::{Api, BASE, validate};
 use application_core::operator::actions::{ActionKind, Descriptor, Format, Invocation, Parameter};
+use application_core::operator::submit;
 use axum::extract::{FromRequestParts as _, Request, State};
 use axum::response::Response;
 use axum::routing::post;
@@ -68,7 +69,7 @@ async fn handle(kind: ActionKind, api: Api, request: Request) -> Result<Response
         reference: text("reference").unwrap_or_default(),
         approval: text("approval"),
     };
-    let outcome = api.invoke(&principal, &key, reasons.why()?, &invocation).await?;
+    let outcome = submit(&api.operators, &principal, &key, reasons.why()?, invocation).await?;
     outcome.map(respond).map_err(rejected)
 }
 

@@ -8,6 +8,7 @@ use crate::api::problem::ApiError;
 use crate::api::request::{Body, Key, Reasoned as _, Who, variant};
 use application_core::operator::ports::listed::{ListedEvent, ListedItems, ListedSelection};
 use application_core::operator::ports::{Filter, HeldRecord};
+use application_core::operator::submit;
 use axum::extract::State;
 use axum::response::Response;
 use domain_core::delivery::Disposition;
@@ -44,7 +45,7 @@ pub(crate) async fn select_listed(
         disposition: variant("disposition", allowed_dispositions, &request.disposition)?,
         filter: Filter::default(),
     };
-    let outcome = api.select_listed(&principal, &key, request.why()?, selection).await?;
+    let outcome = submit(&api.operators, &principal, &key, request.why()?, selection).await?;
     outcome.map(respond).map_err(rejected)
 }
 

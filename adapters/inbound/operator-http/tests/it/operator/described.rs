@@ -8,7 +8,7 @@ use super::console::{get_page, respond, signed_in};
 use super::database::with_database;
 use crate::harness::{ApiHarness, BASE, action_body, call, post};
 use application_core::operator::actions::{ActionKind, Invocation};
-use application_core::operator::{Justification, Principal};
+use application_core::operator::{Justification, Principal, submit};
 use axum::http::Request;
 use domain_core::permission::Permission;
 use serde_json::json;
@@ -92,7 +92,7 @@ async fn a_key_from_the_released_call_deduplicates_the_described_action() {
         };
         let (ada, key) = (Principal::owner("ada".parse().unwrap()), "k".parse().unwrap());
         let action = Invocation::new(ActionKind::ForceHandover, |_| Some("shop-events")).unwrap();
-        operators.invoke(&ada, &key, justification, &action).await.unwrap().unwrap();
+        submit(&*operators, &ada, &key, justification, action).await.unwrap().unwrap();
 
         // In the console, the same key repeats that success, and a new one finds nothing to do.
         let router = database.operator("ada");

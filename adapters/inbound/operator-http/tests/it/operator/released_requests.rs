@@ -7,7 +7,7 @@
 use super::database::{OperatorDatabase, with_database};
 use crate::harness::{BASE, call, post};
 use application_core::operator::actions::{ActionKind, Invocation};
-use application_core::operator::{Justification, Principal};
+use application_core::operator::{Justification, Principal, submit};
 use serde_json::json;
 
 /// Gives each action something to do. The subscription `billing` has stopped, because it found the
@@ -69,7 +69,7 @@ async fn the_rust_api_returns_and_stores_the_released_bytes() {
             ("k2", Invocation::new(ActionKind::ForceHandover, |_| Some("shop-events")).unwrap()),
         ] {
             let key = key.parse().unwrap();
-            let done = operators.invoke(&ada, &key, why.clone(), &action).await;
+            let done = submit(&*operators, &ada, &key, why.clone(), action).await;
             responses.push(done.unwrap().unwrap().outcome);
         }
         assert_matches_recording(database, responses).await;

@@ -3,28 +3,12 @@
 //! needs.
 
 use super::access::covers_destination;
-use super::action::{Action, Requirements, submit};
+use super::action::{Action, Requirements};
 use super::actions::{ActionKind, Invocation, Rejection};
 use super::approval::ApprovalClass;
 use super::ports::{ActionContext, ActionOutcome};
-use super::{Denial, Justification, Operators, Principal};
+use super::{Denial, Operators, Principal};
 use domain_core::identity::{CommandId, LogicalDestinationId};
-
-impl Operators {
-    /// Performs an action if the principal is permitted to. A denial is audited.
-    ///
-    /// # Errors
-    /// [`Denial`]; inside, why the action was rejected.
-    pub async fn invoke(
-        &self,
-        principal: &Principal,
-        id: &CommandId,
-        justification: Justification,
-        invocation: &Invocation,
-    ) -> Result<Result<ActionOutcome, Rejection>, Denial> {
-        submit(self, principal, id, justification, invocation).await
-    }
-}
 
 impl ActionKind {
     /// The descriptor's permissions and approval.

@@ -92,7 +92,7 @@ impl Host {
             // An earlier worker's lease on the command has expired.
             let may_have_run = next.again;
             let outcome = if may_have_run && !profile.is_repeatable(&next.command) {
-                Outcome::Uncertain("the worker crashed or timed out, so the command may or may not have run; check its effect before resubmitting".to_owned())
+                Outcome::Uncertain("the host crashed or timed out, so the command may or may not have run; check its effect before resubmitting".to_owned())
             } else {
                 match select(profile.perform(&next.command), timer.sleep(lease)).await {
                     Either::Left((outcome, _)) => outcome,

@@ -108,7 +108,7 @@ impl Remark {
         Self::blocking(
             setting,
             format!(
-                "its config provider or variable has no value here; pass the worker's value with --set {setting}=VALUE"
+                "its config provider or variable has no value here; pass the Connect worker's value with --set {setting}=VALUE"
             ),
         )
     }

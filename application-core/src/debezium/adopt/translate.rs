@@ -240,7 +240,7 @@ impl Translator<'_> {
         match name {
             None | Some("SimpleHeaderConverter") if key == "header.converter" => {
                 if name.is_none() && is_connector {
-                    let text = "the plan assumes Kafka Connect's default; if the worker sets another converter, \
+                    let text = "the plan assumes Kafka Connect's default; if the Connect worker sets another converter, \
                                 pass --set header.converter=CLASS";
                     self.settings.note(key, text);
                 }
@@ -265,7 +265,7 @@ impl Translator<'_> {
             }
             None if is_connector => {
                 let text = format!(
-                    "the connector inherits this from its worker, whose settings cannot be read; pass --set {key}=CLASS \
+                    "the connector inherits this from its Connect worker, whose settings cannot be read; pass --set {key}=CLASS \
                      and, for JSON, --set {key}.schemas.enable=BOOLEAN"
                 );
                 self.settings.block(key, text);
@@ -423,7 +423,7 @@ impl Translator<'_> {
         }
 
         for key in self.settings.take_all(&self.key("tracing.")) {
-            let text = "the router's spans and trace headers are not reproduced; it adds them only if the worker has OpenTelemetry";
+            let text = "the router's spans and trace headers are not reproduced; it adds them only if the Connect worker has OpenTelemetry";
             self.settings.block(&key, text);
         }
 
@@ -557,7 +557,7 @@ impl Translator<'_> {
     fn check_date(&mut self, field: &Field, converter: Converter) {
         if converter == Converter::String && self.is_java_date(field) {
             let text = format!(
-                "the string converter writes column {} in the worker's time zone, which is not reproduced",
+                "the string converter writes column {} in the Connect worker's time zone, which is not reproduced",
                 field.column
             );
             self.settings.block("time.precision.mode", text);

@@ -83,7 +83,11 @@ impl Observer for Log {
             Event::InvalidResult { peer, violation }
                 if self.results.should_log(&format!("{peer} {violation}")) =>
             {
-                tracing::warn!(peer, violation, "ignored an invalid result; fix the peer's worker");
+                tracing::warn!(
+                    peer,
+                    violation,
+                    "ignored an invalid result; fix the peer's NATS worker"
+                );
             }
             Event::Ignored(reason) if self.results.should_log(reason) => {
                 tracing::info!(reason, "ignored a result")

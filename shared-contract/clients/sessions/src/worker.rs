@@ -175,7 +175,7 @@ fn log_result(claim: &ClaimedCommand, executed: Result<Executed, StoreError>) {
                 session,
                 command,
                 name,
-                "another worker took over the command; this attempt was rolled back"
+                "another host took over the command; this attempt was rolled back"
             );
         }
         Err(error) => {

@@ -225,7 +225,7 @@ impl Switch {
         let status = self.intact_connector().await?;
         if !status.covers(boundary) {
             let what = format!(
-                "Connect's offset and the slot to pass {boundary}, which takes at least the worker's offset.flush.interval.ms"
+                "Connect's offset and the slot to pass {boundary}, which takes at least the Connect worker's offset.flush.interval.ms"
             );
             return Ok(waiting(&what, &status));
         }

@@ -49,8 +49,8 @@ const UNLISTED_RANK: u8 = 10;
 const CORE: u8 = 2;
 const NOT_IN_THE_CORE: [&str; 3] = ["serde_json", "tokio", "tracing"];
 /// The core crates that may use `serde_json`, because they validate or store JSON.
-const MAY_USE_JSON: [&str; 4] =
-    ["shared-contract", "application-core", "nats-core", "sessions-core"];
+const MAY_USE_JSON: [&str; 5] =
+    ["shared-contract", "countersign-append", "application-core", "nats-core", "sessions-core"];
 
 type Names = BTreeSet<String>;
 
@@ -243,12 +243,14 @@ fn the_outboxs_core_depends_on_no_other_component() {
     assert!(reached_from("outbound-journal").contains("journal-core"));
 }
 
-/// Each source of records brings its own driver.
+/// Each source of records brings its own driver, and so does each adapter of the append port.
 #[test]
-fn the_consumer_runtime_depends_on_neither_rdkafka_nor_sqlx() {
-    let reached = reached_from("library-consumer");
-    assert!(reached.contains("shared-contract"), "indirect dependencies count: {reached:?}");
-    assert!(!reached.contains("rdkafka") && !reached.contains("sqlx"), "{reached:?}");
+fn the_consumer_runtime_and_the_append_port_depend_on_neither_rdkafka_nor_sqlx() {
+    for name in ["library-consumer", "countersign-append"] {
+        let reached = reached_from(name);
+        assert!(reached.contains("jsonschema"), "indirect dependencies count: {reached:?}");
+        assert!(!reached.contains("rdkafka") && !reached.contains("sqlx"), "{reached:?}");
+    }
 }
 
 #[test]

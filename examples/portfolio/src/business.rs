@@ -6,8 +6,10 @@
 //! Invariant: a command is executed once even if its line is repeated, and an event is applied once
 //! even if it is redelivered.
 
-use crate::command::{Action, Command};
+use crate::command::Command;
+use crate::use_case::{Action, Aggregates, apply};
 use application_core::inbox::ports::Handler;
+use countersign::{AppendError, WriterAppender};
 use shared_contract::findings::Findings;
 use sqlx::sqlite::SqliteConnectOptions;
 use sqlx::{PgPool, Postgres, Sqlite, SqlitePool, Transaction};
@@ -51,10 +53,19 @@ pub enum Error {
     Refused(Findings),
     /// The append failed.
     #[error("cannot append the event to the outbox")]
-    Outbox(#[source] countersign::Error),
+    Outbox(#[source] AppendError),
     /// A query failed.
     #[error("a query on the business tables failed")]
     Database(#[from] sqlx::Error),
+}
+
+impl From<AppendError> for Error {
+    fn from(error: AppendError) -> Self {
+        match error {
+            AppendError::Refused { findings, .. } => Self::Refused(findings),
+            other => Self::Outbox(other),
+        }
+    }
 }
 
 /// Expands `$code` once for each database, because their pools have different types.
@@ -109,6 +120,23 @@ impl<'a> RowChange<'a> {
     }
 }
 
+/// Implements the use case's storage port on each database's transaction.
+macro_rules! aggregates {
+    ($($database:ty)*) => {$(
+        impl Aggregates for WriterAppender<'_, Transaction<'_, $database>> {
+            type Error = Error;
+
+            async fn change(&mut self, action: &Action) -> Result<i64, Error> {
+                let RowChange { statement, aggregate_id: id, text, number, rule } =
+                    RowChange::of(action);
+                let change = sqlx::query_scalar(statement).bind(id).bind(text).bind(number);
+                change.fetch_optional(&mut **self.writer()).await?.ok_or_else(|| refused(rule))
+            }
+        }
+    )*};
+}
+aggregates!(Postgres Sqlite);
+
 impl Business {
     /// Opens a SQLite file that has an outbox, and creates the business tables.
     ///
@@ -132,9 +160,6 @@ impl Business {
 
     /// Commits a change with its event; does nothing when the same line was executed before.
     pub async fn execute(&self, command: &Command) -> Result<(), Error> {
-        let RowChange { statement, aggregate_id: id, text, number, rule } =
-            RowChange::of(&command.action);
-
         with_pool!(self, pool => {
             let mut tx = pool.begin().await?;
 
@@ -157,19 +182,7 @@ impl Business {
                 return Err(refused("/eventId: another line has taken it; use a unique event ID"));
             }
 
-            // The aggregate's new version becomes the event's sequence.
-            let change = sqlx::query_scalar::<_, i64>(statement).bind(id).bind(text).bind(number);
-            let version = change.fetch_optional(&mut *tx).await?.ok_or_else(|| refused(rule))?;
-
-            let appended = match &command.action {
-                Action::Reserve(event) => command.outbox.append(&mut tx, id, version, event).await,
-                Action::Complete(event) => command.outbox.append(&mut tx, id, version, event).await,
-                Action::Publish(event) => command.outbox.append(&mut tx, id, version, event).await,
-            };
-            appended.map_err(|error| match error {
-                countersign::Error::Refused(findings) => Error::Refused(findings),
-                other => Error::Outbox(other),
-            })?;
+            apply(&mut command.outbox.appender(&mut tx), &command.action).await?;
             tx.commit().await?;
         });
         Ok(())

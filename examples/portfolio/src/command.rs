@@ -3,7 +3,7 @@
 //! Invariant: a parsed command satisfies its event's schema. A rejection lists every error by JSON
 //! pointer and rule, and quotes no values.
 
-use crate::events::{PosterPublished, WorkLogCompleted, WorkLogReserved};
+use crate::use_case::Action;
 use countersign::{Event, Outbox};
 use domain_core::hashing::Sha256Digest;
 use serde::de::DeserializeOwned;
@@ -24,14 +24,6 @@ pub struct Command {
     /// Carries the event's metadata.
     pub(crate) outbox: Outbox,
     pub(crate) action: Action,
-}
-
-/// The event that a command appends.
-#[derive(Debug)]
-pub(crate) enum Action {
-    Reserve(WorkLogReserved),
-    Complete(WorkLogCompleted),
-    Publish(PosterPublished),
 }
 
 /// Whether a line must have a member.

@@ -1,7 +1,7 @@
 //! The sample application's events, and their contracts: each event type's settings and JSON
 //! Schema.
 
-use countersign::Event;
+use countersign_append::Event;
 use serde::{Deserialize, Serialize};
 
 #[derive(Debug, Serialize, Deserialize, Event)]

@@ -10,6 +10,7 @@
 mod business;
 mod command;
 mod events;
+mod use_case;
 
 pub use business::{Business, Error, effect_in_file, effect_on_server};
 pub use command::Command;

@@ -9,9 +9,10 @@ use clap::CommandFactory as _;
 use serde_json::Value;
 
 /// The manifests of the crates that the manual shows, as Git pathspecs.
-const DOCUMENTED_CRATES: [&str; 4] = [
+const DOCUMENTED_CRATES: [&str; 5] = [
     "shared-contract/clients/*/Cargo.toml",
     "app-bootstrap/Cargo.toml",
+    "application-core/append/Cargo.toml",
     "adapters/outbound/journal/Cargo.toml",
     "adapters/outbound/messaging-nats/Cargo.toml",
 ];

@@ -1,6 +1,6 @@
 //! `#[derive(Event)]`: a type that can be appended to the outbox, with its contract compiled in.
 //!
-//! Use it through the crate `countersign`.
+//! Use it through the crate `countersign` or `countersign-append`.
 #![forbid(unsafe_code)]
 #![warn(missing_docs)]
 
@@ -27,13 +27,24 @@ use syn::{DeriveInput, LitStr};
 /// `countersign_testing::assert_matches_contract`.
 #[proc_macro_derive(Event, attributes(event))]
 pub fn event(input: proc_macro::TokenStream) -> proc_macro::TokenStream {
+    derive(input, &quote!(::countersign))
+}
+
+/// Binds a type to its contract, with the same `#[event]` attribute as `countersign::Event`.
+#[proc_macro_derive(PortEvent, attributes(event))]
+pub fn port_event(input: proc_macro::TokenStream) -> proc_macro::TokenStream {
+    derive(input, &quote!(::countersign_append))
+}
+
+/// `library` is the path of the crate through which the user's code reaches the trait.
+fn derive(input: proc_macro::TokenStream, library: &TokenStream) -> proc_macro::TokenStream {
     let input = syn::parse_macro_input!(input as DeriveInput);
     // `Span::unwrap` converts to the compiler's span, which knows the source file.
     let source = input.ident.span().unwrap().file();
 
     // Implement the trait even after an error, so that the compiler reports it once instead of at
     // every append.
-    let body = contract_body(&input, &source).unwrap_or_else(|error| {
+    let body = contract_body(&input, &source, library).unwrap_or_else(|error| {
         let error = error.into_compile_error();
         quote!(#error ::core::unreachable!())
     });
@@ -41,8 +52,8 @@ pub fn event(input: proc_macro::TokenStream) -> proc_macro::TokenStream {
     let name = &input.ident;
     let (generics, arguments, bounds) = input.generics.split_for_impl();
     let implementation = quote! {
-        impl #generics ::countersign::Event for #name #arguments #bounds {
-            fn contract() -> &'static ::countersign::Contract {
+        impl #generics #library::Event for #name #arguments #bounds {
+            fn contract() -> &'static #library::Contract {
                 #body
             }
         }
@@ -51,7 +62,11 @@ pub fn event(input: proc_macro::TokenStream) -> proc_macro::TokenStream {
 }
 
 /// Generates the body of `Event::contract`, which embeds the contract's files.
-fn contract_body(input: &DeriveInput, source: &str) -> syn::Result<TokenStream> {
+fn contract_body(
+    input: &DeriveInput,
+    source: &str,
+    library: &TokenStream,
+) -> syn::Result<TokenStream> {
     let name = &input.ident;
     let declared = Declared::of(name, &input.attrs)?;
     let contract_error = |text: String| syn::Error::new(declared.contract.span(), text);
@@ -88,8 +103,8 @@ fn contract_body(input: &DeriveInput, source: &str) -> syn::Result<TokenStream> 
     Ok(quote! {
         // Including the file makes Cargo rebuild the crate when it changes.
         const _: &str = include_str!(#settings);
-        static CONTRACT: ::countersign::Contract =
-            ::countersign::Contract::new(#contract, #version, include_str!(#schema));
+        static CONTRACT: #library::Contract =
+            #library::Contract::new(#contract, #version, include_str!(#schema));
         &CONTRACT
     })
 }
@@ -150,7 +165,7 @@ mod tests {
     /// It uses the contracts in `shared-contract/messaging`.
     fn expand(attribute: TokenStream) -> String {
         let input = syn::parse2(quote!(#attribute struct OrderPlaced;)).expect("a type");
-        let expanded = contract_body(&input, "src/events.rs");
+        let expanded = contract_body(&input, "src/events.rs", &quote!(::countersign));
         expanded.map_or_else(|error| error.to_string(), |tokens| tokens.to_string())
     }
 

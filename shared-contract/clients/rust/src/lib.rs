@@ -29,6 +29,7 @@
 //! |---|---|
 //! | Set metadata, append a batch or schedule an event | [`Outbox`] |
 //! | Append with a driver other than sqlx 0.9 | [`Statement`] |
+//! | Append from code that knows no driver | The crate `countersign-append`, and [`Outbox::appender`] |
 //! | Test code that appends | The crate `countersign-testing` |
 //! | Apply events from Kafka | The crate `countersign-consumer` |
 //! | Run the relay inside your service | The crate `countersign-relay` |
@@ -41,9 +42,9 @@
 #![forbid(unsafe_code)]
 #![warn(missing_docs)]
 
+mod appender;
 #[cfg(feature = "postgres")]
 mod check;
-mod contract;
 mod error;
 mod hint;
 mod outbox;
@@ -55,9 +56,11 @@ mod schedule;
 mod sqlite;
 mod statement;
 
+pub use appender::WriterAppender;
 #[cfg(feature = "postgres")]
 pub use check::CheckError;
-pub use contract::{Contract, Event};
+pub use countersign_append::contract::{Contract, Event};
+pub use countersign_append::{AppendError, Appender};
 pub use countersign_derive::Event;
 pub use error::Error;
 pub use outbox::{Append, NewEvent, Outbox, Sequence, Writer};

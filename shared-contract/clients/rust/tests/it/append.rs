@@ -5,7 +5,7 @@
 //! `with_outbox` runs a test on a new database that has the outbox and a table `orders`.
 
 use crate::database::with_outbox;
-use countersign::{Error, Event, Outbox};
+use countersign::{AppendError, Appender, Error, Event, Outbox};
 use serde::Serialize;
 use sqlx::{Connection, Executor as _, PgConnection, PgPool, Postgres, Transaction};
 use testkit::cancellation::at_each_message;
@@ -83,6 +83,34 @@ fn a_rejected_batch_names_the_event_and_commits_nothing() {
             tx.commit().await.expect("answered with a rollback");
             assert_eq!(orders_and_events(&pool).await, (vec![], 0));
         }
+    });
+}
+
+#[test]
+fn the_port_appends_in_the_transaction_and_its_errors_abort_it() {
+    with_outbox("port", |pool| async move {
+        let place = async |id: &str, sequence, event: &OrderPlaced| {
+            let mut tx = pool.begin().await.expect("begun");
+            let outbox = Outbox::new().event_id(id);
+            let mut port = outbox.appender(&mut tx);
+            insert_order(port.writer(), id).await;
+            let appended = port.append("order-1", Some(sequence), event).await;
+            tx.commit().await.expect("answered, with a rollback after an error");
+            appended
+        };
+        assert_eq!(place("a", 1, &GOOD).await.expect("appended"), "a");
+
+        let invalid = place("b", 2, &BAD).await;
+        assert!(matches!(invalid, Err(AppendError::Refused { hint: Some(_), .. })), "{invalid:?}");
+        let repeated = place("c", 1, &GOOD).await;
+        assert!(matches!(repeated, Err(AppendError::Exists(_))), "{repeated:?}");
+
+        // A command session recognizes a freeze by the error's source, and retries.
+        pool.execute("UPDATE countersign.outbox_gate SET admission = 'FROZEN'").await.expect("set");
+        let frozen = place("d", 2, &GOOD).await.expect_err("frozen");
+        assert!(matches!(frozen, AppendError::Frozen(_)) && Error::is_frozen(&frozen), "{frozen}");
+
+        assert_eq!(orders_and_events(&pool).await, (vec!["a".to_owned()], 1));
     });
 }
 

@@ -47,7 +47,8 @@ impl Contract {
         self.schema()?.check(payload)
     }
 
-    pub(crate) fn schema(&self) -> Result<&Schema, Findings> {
+    #[doc(hidden)]
+    pub fn schema(&self) -> Result<&Schema, Findings> {
         let compiled = self.compiled.get_or_init(|| Schema::compile(self.schema));
         compiled.as_ref().map_err(Clone::clone)
     }

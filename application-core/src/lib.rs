@@ -1,5 +1,6 @@
 //! Ports and use cases of the outbox and the inbox. NATS operations and command sessions have
-//! crates of their own, in `nats/` and `sessions/`.
+//! crates of their own, in `nats/` and `sessions/`, and the append port is in `append/`.
+//! `docs/guides/concepts.md` defines the shared terms, such as lane, position and contract.
 //!
 //! Invariant: this crate knows no driver, no framework and no runtime. A use case awaits only its
 //! ports, clock and timer among them, and spawns nothing, so that the shipped use cases run

@@ -1,8 +1,6 @@
 //! The catalog of destinations and contract versions, and the rules that need no database.
 //!
-//! A *destination* is a logical name for a topic, and a *contract* is a versioned event type. The
-//! *desired* catalog comes from the configuration file (the profile) and the contract files. To
-//! *publish* it is to store it in the database, where appends are checked against it.
+//! The *desired* catalog comes from the configuration file (the profile) and the contract files.
 
 use crate::debezium::adopt::CONTRACT_PREFIX;
 use crate::relay::ports::{Destination, PublishedContract};

@@ -1,9 +1,8 @@
 //! Derives findings and readiness from the relay's observations.
 //! Pure: the caller supplies the time.
 //!
-//! A *finding* is a condition for operators; its `stops` are the roles that it makes unready. A
-//! *lane* is the part of the outbox that goes to one partition. Most state is kept with the time at
-//! which it began.
+//! A *finding* is a condition for operators; its `stops` are the roles that it makes unready. Most
+//! state is kept with the time at which it began.
 //!
 //! Invariant: every stall has a finding, which is logged once when it starts and once when it
 //! clears. It is also logged when a database outage shows a new cause, or a connection fails at a

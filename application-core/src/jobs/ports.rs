@@ -1,9 +1,6 @@
 //! Ports for the background jobs: queue maintenance, topic tracking and handovers to added
 //! partitions. An incarnation is one topic id in one cluster, so a recreated topic is a new
 //! incarnation.
-//!
-//! A *destination* is a logical name that a *binding* maps to a topic, and a *lane* is the part of
-//! the outbox that goes to one partition. The *profile* is a service's configuration file.
 
 pub use crate::health::jobs::{Depth, FailedCount, Waiting};
 

@@ -1,9 +1,7 @@
 //! One lane in one relay worker: its state, its in-flight batches and its backoff.
 //!
-//! A *lane* is the outbox's queue of pending events for one partition, and a *position* is an
-//! event's sequence number in the outbox. The lane's *revision* is its version at a fetch; a write
-//! that is based on the fetch applies only while that is unchanged. To *settle* a batch is to
-//! record its result in the store.
+//! The lane's *revision* is its version at a fetch; a write that is based on the fetch applies only
+//! while that is unchanged. To *settle* a batch is to record its result in the store.
 //!
 //! Invariant: outcomes are processed in batch order. After an incomplete batch, the lane fetches
 //! nothing until every later batch has ended too.

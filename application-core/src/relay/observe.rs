@@ -1,5 +1,4 @@
-//! The observations that a relay reports for logs, metrics and readiness. A *lane* is the outbox's
-//! queue of pending events for one partition, which a relay holds under a lease.
+//! The observations that a relay reports for logs, metrics and readiness.
 
 use super::ports::RouteProblem;
 use domain_core::delivery::State;

@@ -1,9 +1,8 @@
 //! Builds the key, value and headers of an event's record in its destination's wire format, such as
 //! Avro.
 //!
-//! The *envelope* is the stored JSON document with the event's metadata and payload. Events with
-//! the same *ordering key* are delivered in order. A *pin* is the registry schema, with its id,
-//! that was fixed for an event type when that was published.
+//! Events with the same *ordering key* are delivered in order. A *pin* is the registry schema, with
+//! its id, that was fixed for an event type when that was published.
 
 use crate::relay::ports::OutboxEvent;
 use crate::wire::metadata;

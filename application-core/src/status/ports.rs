@@ -1,8 +1,7 @@
 //! The store's port for the status of the whole deployment.
 //!
-//! A *finding* is a health problem with a stable code. A *destination* is a logical name for a
-//! topic, and a *contract* is a versioned event type; both are *published* by storing them in the
-//! database. An *adopted table* is an application's own outbox table that the relay publishes.
+//! A *finding* is a health problem with a stable code. An *adopted table* is an application's own
+//! outbox table that the relay publishes.
 
 use crate::health::jobs::Depth;
 use crate::health::{About, Finding, SubscriptionHealth};

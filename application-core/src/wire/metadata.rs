@@ -1,5 +1,4 @@
-//! The names under which the envelope's fields travel beside a bare payload. The *envelope* is
-//! the stored JSON document with an event's metadata and payload.
+//! The names under which the envelope's fields travel beside a bare payload.
 //!
 //! Invariant: these fields and the payload are enough to rebuild the envelope byte for byte.
 

@@ -2,8 +2,7 @@
 //! suspected data gaps.
 //!
 //! An event is *unconfirmed* until it is found in its topic, and a *gap* means that the connector
-//! may have skipped events. A connector's *role* is production or shadow (a trial). An *epoch* is
-//! the period in which one system publishes the outbox. An event's *position* is its number.
+//! may have skipped events. A connector's *role* is production or shadow (a trial).
 
 use crate::history::ports::topic_reader::Offsets;
 use crate::history::reconcile::{Comparison, ExpectedEvents};

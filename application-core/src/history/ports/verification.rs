@@ -2,8 +2,7 @@
 //!
 //! A run fills an *expected set* with the delivered events, removes those that it finds in the
 //! topic, and classifies the rest. An event is named by its *position*, its number in the outbox.
-//! An event is *undecidable* if the evidence allows no verdict on it. A *destination* is the
-//! outbox's name for a topic, and an *envelope* is the JSON document of an event.
+//! An event is *undecidable* if the evidence allows no verdict on it.
 //!
 //! Invariant: each method is one transaction of bounded size.
 //! The set of expected events lives in the store.

@@ -1,6 +1,5 @@
 //! Previews, approves and runs bulk actions, which apply one operator action to many events or held
-//! records. A *disposition* is the action on an event, such as requeue or skip. To *compensate* an
-//! event is to replace it with a new one. A *held record* is one that a consumer could not apply.
+//! records. To *compensate* an event is to replace it with a new one.
 //!
 //! In the nested results, the outer error is the store's, and the inner one rejects the request. A
 //! successful `Applied` has the outcome as JSON, or `None` if that is just the action's arguments.

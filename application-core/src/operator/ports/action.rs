@@ -1,10 +1,6 @@
 //! Actions on events, the outbox, held records, bulk actions and replays, and the form in which
 //! requests are stored.
 //!
-//! A *disposition* is an action on one event, such as requeue or skip. A *held record* is one that
-//! a consumer could not apply. A *lane* is the part of the outbox that goes to one partition. The
-//! *authority* is the system that publishes the outbox, and each change of it starts an *epoch*.
-//!
 //! Invariant: a request is stored as JSON under its idempotency key, and a later request with that
 //! key is a duplicate only if its JSON has the same bytes. The JSON of a released action therefore
 //! never changes.

@@ -1,9 +1,9 @@
 //! Requests to requeue, hold, skip, compensate or accept events (dispositions), and the rules that
 //! allow them.
 //!
-//! The *requeue horizon* is how long after its append an event may be sent again. An event is
-//! *unverified* if another system (authority) than the relay was to publish it, and there is no
-//! proof that it did. Later events of a failed event's aggregate are *parked* behind it.
+//! An event is *unverified* if another system (authority) than the relay was to publish it, and
+//! there is no proof that it did. Later events of a failed event's aggregate are *parked* behind
+//! it.
 
 use super::{Filter, Refusal};
 use domain_core::delivery::{Disposition, State};

@@ -1,8 +1,7 @@
 //! The store's port for operator actions.
 //!
 //! A *bulk action* applies one action to many items, which its *preview* has selected. A
-//! *republish* is one that sends delivered events again. An event is *resolved* once it is
-//! delivered or an operator has settled it otherwise. Under the *two-person rule*, one operator
+//! *republish* is one that sends delivered events again. Under the *two-person rule*, one operator
 //! approves a destructive action and another starts it.
 //!
 //! Invariant: an action, its audit entry and its outcome are one transaction. An in-flight batch is

@@ -2,7 +2,7 @@
 //!
 //! A *subscription* is a named consumer of a topic, and a *member* is one of its processes. A
 //! record that it cannot apply is *stored* in the database, where it is retried or *held* for an
-//! operator. A *replay* reads part of a topic again, and a *contract* is an event type.
+//! operator.
 //!
 //! Invariant: an action is an idempotent command, committed together with its audit row.
 

@@ -1,9 +1,7 @@
 //! The broker port: publishes batches of events to topic partitions.
 //! Implement [`RelayBroker`] to add a broker.
 //!
-//! A *destination* is a logical name that is bound to a topic. A *lane* is the outbox's queue of
-//! pending events for one partition of one destination. The relay sends each lane's events in
-//! order, with at most two batches in flight.
+//! The relay sends each lane's events in order, with at most two batches in flight.
 //!
 //! Invariant: the acknowledged events of a lane are a prefix of the events that were sent. After
 //! one record fails, no later record of that lane is reported as acknowledged. The relay resends

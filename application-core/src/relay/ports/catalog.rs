@@ -1,7 +1,4 @@
 //! The published contracts and destinations, which appends are checked against.
-//!
-//! A *contract* is a named, versioned event type with a schema, and a *destination* is a logical
-//! name for a topic. To *publish* them is to store them in the database; it sends no event.
 
 use super::PublishedContract;
 use crate::store::StoreError;

@@ -1,5 +1,4 @@
-//! The relay's port for looking up contracts and validating payloads. A *contract* is a named,
-//! versioned event type with a schema, which is *published* by storing it in the database.
+//! The relay's port for looking up contracts and validating payloads.
 
 use crate::store::StoreError;
 use crate::wire::InvalidPayload;

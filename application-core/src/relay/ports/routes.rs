@@ -1,5 +1,4 @@
-//! Which destinations a relay worker can send to, and on which cluster. A *destination* is a
-//! logical name for a topic, and a *lane* is its queue of pending events for one partition.
+//! Which destinations a relay worker can send to, and on which cluster.
 //!
 //! Invariant: a worker leases only the lanes of its own destinations, and all workers of a
 //! destination use one cluster.

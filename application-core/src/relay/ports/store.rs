@@ -1,9 +1,7 @@
 //! The relay's store port: leases lanes, fetches their pending events and records each delivery
 //! attempt.
 //!
-//! A *lane* is the outbox's queue of pending events for one partition of one destination, which is
-//! a logical name for a topic. An event's *position* is its sequence number in the outbox. A
-//! *worker* is one relay loop. Each of its cycles renews its lease, fetches, and then commits one
+//! A *worker* is one relay loop. Each of its cycles renews its lease, fetches, and then commits one
 //! transaction that *settles* the finished batches (records their results) and *opens* the next
 //! ones (records the intent to send them).
 //!

@@ -54,7 +54,9 @@ END $$;
 -- start time, which marks it for `refuse_lone_receipt`. The clock may not have advanced since then.
 --
 -- Errors:
--- - CS001: an argument is invalid.
+-- - CS001: an argument is invalid. The error's constraint is `inbox_settings` if the consumer or the retention is, which
+--   fails every event, and otherwise `event_identity`. The libraries of 0.2.0 look for `consumer:` and `retention:` in
+--   the detail instead, so keep those words.
 -- - CS020: the id was already received with other content.
 -- - CS021: the event has no receipt, but `written_at` is before the horizon, so its receipt may have been deleted.
 --
@@ -71,15 +73,18 @@ DECLARE
     stamp  timestamptz := CASE WHEN is_checked THEN statement_timestamp()
                                ELSE greatest(clock_timestamp(), statement_timestamp() + '1 microsecond') END;
     known  bytea;
+    has_name      boolean := octet_length(consumer) BETWEEN 1 AND 128 IS TRUE;
+    has_retention boolean := retention >= '31 days' IS TRUE;
     wrong  text := concat_ws(E'\n',
-        CASE WHEN octet_length(consumer) BETWEEN 1 AND 128 IS NOT TRUE THEN 'consumer: must be 1 to 128 bytes' END,
+        CASE WHEN NOT has_name THEN 'consumer: must be 1 to 128 bytes' END,
         CASE WHEN octet_length(event_id) BETWEEN 1 AND 512 IS NOT TRUE THEN 'event_id: must be 1 to 512 bytes' END,
         CASE WHEN octet_length(scope) > 96 THEN 'tenant_id: must be at most 96 bytes' END,
-        CASE WHEN retention >= '31 days' IS NOT TRUE
+        CASE WHEN NOT has_retention
              THEN 'retention: must be at least 31 days, because an event can be sent again for 30' END);
 BEGIN
     IF wrong <> '' THEN
-        RAISE EXCEPTION 'cannot record the event in the inbox' USING ERRCODE = 'CS001', DETAIL = wrong;
+        RAISE EXCEPTION 'cannot record the event in the inbox' USING ERRCODE = 'CS001', DETAIL = wrong,
+            CONSTRAINT = CASE WHEN has_name AND has_retention THEN 'event_identity' ELSE 'inbox_settings' END;
     END IF;
     -- It repeats only if the receipt is purged between the two statements.
     LOOP

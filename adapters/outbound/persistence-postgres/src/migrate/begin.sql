@@ -70,7 +70,7 @@ BEGIN
     END IF;
     -- A receipts-only schema has this row, which stops the releases that cannot extend it.
     IF EXISTS (SELECT FROM countersign.migration WHERE version = 1
-                  AND checksum IN ('receipts 1', 'receipts 2', 'receipts 3', 'receipts 4')) THEN
+                  AND checksum IN ('receipts 1', 'receipts 2', 'receipts 3', 'receipts 4', 'receipts 5')) THEN
         DELETE FROM countersign.migration WHERE version = 1;
     END IF;
 END $$

@@ -27,4 +27,4 @@ IF to_regrole('countersign_consumer') IS NOT NULL THEN
 END IF;
 
 -- This is not the checksum of migration 1, so a release that does not know the row refuses before it changes anything.
-INSERT INTO migration (version, description, success, checksum, execution_time) VALUES (1, 'receipts only', true, 'receipts 4', 0);
+INSERT INTO migration (version, description, success, checksum, execution_time) VALUES (1, 'receipts only', true, 'receipts 5', 0);

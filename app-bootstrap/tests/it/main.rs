@@ -1,5 +1,7 @@
 //! End-to-end tests of the binary, with a project folder, a real PostgreSQL and a real Kafka.
 //! `cargo xtask test` starts both and sets the environment.
+//!
+//! `docs/guides/concepts.md` defines the terms that the modules share, such as lane and position.
 
 #![expect(clippy::unwrap_used, reason = "a failed unwrap fails the test")]
 

@@ -1,5 +1,4 @@
 //! The two destinations and three contracts that a store has before each conformance test.
-//! A destination is the logical name of a topic, and a contract is a versioned event type.
 
 use application_core::relay::ports::Contracts;
 use application_core::store::StoreError;

@@ -2,7 +2,7 @@
 //! changes.
 //!
 //! A *finding* is a condition that operators should know about. A *role* is a function of the
-//! process, such as relaying or consuming. A *lane* is the relay's queue for one partition.
+//! process, such as relaying or consuming.
 //!
 //! Invariant: normal operation produces no log line.
 //! A finding is logged once when it starts and once when it clears.

@@ -1,5 +1,5 @@
 //! Samples the first pending event of each lane, to notice a lane that delivers nothing and reports
-//! no error. A lane is the part of the outbox that goes to one partition of a destination's topic.
+//! no error.
 
 use super::BackgroundJobs;
 use super::ports::MaintenanceStore;

@@ -1,7 +1,6 @@
 //! The producer configuration, and the librdkafka settings derived from it.
 //!
-//! A *destination* is the logical name of a topic, and a *lane* is the part of the outbox that goes
-//! to one partition. *Best-effort* records are sent without the outbox.
+//! *Best-effort* records are sent without the outbox.
 //!
 //! Invariant: acknowledgements, retries and ordering are not configurable.
 

@@ -1,7 +1,6 @@
-//! Implements the relay's `RelayBroker` port on Kafka. A *lane* is the part of the outbox that goes
-//! to one partition. Healthy lanes use *shared* producers. A lane that has failed uses the
-//! *isolated* producer, which sends one record at a time, so that a rejection identifies its
-//! record.
+//! Implements the relay's `RelayBroker` port on Kafka. Healthy lanes use *shared* producers. A lane
+//! that has failed uses the *isolated* producer, which sends one record at a time, so that a
+//! rejection identifies its record.
 //!
 //! Invariant: a batch completes within its deadline, even if the caller stops polling its future. A
 //! producer on which a batch ends as [`BatchOutcome::Failed`] receives no further batches.

@@ -1,5 +1,7 @@
 //! Publishes batches of events to Kafka.
 //!
+//! `docs/guides/concepts.md` defines the terms that the modules share, such as lane and position.
+//!
 //! `kafka` selects a producer for each batch, `producer` enqueues the records in librdkafka, and
 //! `reports` collects the delivery reports into one outcome, which `kafka` classifies for the
 //! relay.

@@ -13,11 +13,8 @@
 --   adopted tables take no lock, so that no background job waits for an application.
 -- - `trim_aggregate_locks`: the relay's maintenance job, every second.
 --
--- Terms:
--- - An aggregate is the entity that an event is about.
--- - A position is an event's number in the outbox. The relay sends by position.
+-- Terms, besides the shared ones in migrations/README.md and docs/guides/concepts.md:
 -- - `patience` is the caller's `lock_timeout`, which bounds a wait. If it is 0, the bound is 30 seconds.
--- - A rule number, such as L4, refers to docs/internals/protocol.md.
 SET LOCAL search_path = countersign, pg_temp;
 
 -- Identifies an aggregate's lock. Only the last argument can contain a space.

@@ -6,14 +6,9 @@
 --
 -- Entry points: `schedule` and `schedule_by_key`, which applications call.
 --
--- Terms:
--- - An envelope is the JSON document that holds an event's payload and metadata.
--- - A contract is a kind of event. Its route (`outbox_route`) is the row with all the rules for one of its versions.
--- - An aggregate is the entity that an event is about. Its events keep their order.
--- - A position is an event's number in the outbox. A scheduled event's `number` comes from the same sequence.
+-- Terms, besides the shared ones in migrations/README.md and docs/guides/concepts.md:
+-- - A scheduled event's `number` comes from the sequence of positions.
 -- - A schedule key is a name that the application chooses. A tenant has at most one pending event under each.
--- - `tenant_scope` is the tenant's id, or 'system' for an event without a tenant.
--- - `refuse` rejects an event: it raises the SQLSTATE CS001, with the reason in DETAIL.
 SET LOCAL search_path = countersign, pg_temp;
 
 -- Returns the event index of every scheduled event. An appended event's index is its place among the events of one

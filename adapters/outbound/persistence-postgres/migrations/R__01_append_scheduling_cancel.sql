@@ -5,10 +5,8 @@
 -- - `cancel_scheduled` and `cancel_by_key`: applications.
 -- - `is_scheduled`: an append, which must not use a scheduled event's id.
 --
--- Terms:
+-- Terms, besides the shared ones in migrations/README.md and docs/guides/concepts.md:
 -- - A schedule key is a name that the application chooses. A tenant has at most one pending event under each.
--- - `tenant_scope` is the tenant's id, or 'system' for an event without a tenant.
--- - CS001 is the SQLSTATE of a rejected argument.
 SET LOCAL search_path = countersign, pg_temp;
 
 -- Locks the row of `key` and `tenant`, or of `id` if `key` is null. Returns the row's ctid in `place` and its tenant in

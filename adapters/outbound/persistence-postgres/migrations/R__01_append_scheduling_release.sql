@@ -10,11 +10,9 @@
 -- No stored `attempt_at` is infinite, so `isfinite(attempt_at)` means "not suspended". Unlike IS NOT NULL, it cannot be
 -- an index condition, which keeps the planner away from the index on `attempt_at`.
 --
--- Terms:
--- - An envelope is the JSON document that holds an event's payload and metadata. It is fixed when scheduling.
--- - `tenant_scope` is the tenant's id, or 'system' for an event without a tenant.
+-- Terms, besides the shared ones in migrations/README.md and docs/guides/concepts.md:
+-- - An event's envelope is fixed when it is scheduled.
 -- - The outbox is frozen while `outbox_gate.admission` is not 'OPEN'. Appends then fail, and due events wait.
--- - CS001 is the SQLSTATE of a rejected event, with the reason in DETAIL.
 SET LOCAL search_path = countersign, pg_temp;
 
 -- Returns the payload, which is an envelope's last member: the text between the 12-byte marker and the closing brace.

@@ -2,11 +2,9 @@
 --
 -- Entry point: `schedule_obstacle`, which the publication of a destination calls (R__02_catalog_bindings.sql).
 --
--- Terms:
--- - A destination is a named target of events. Its rules say whether an event needs a tenant, how large its payload
---   may be, and whether a client library must have validated it, which `schema_sha256` shows.
--- - An envelope is the JSON document that holds an event's payload and metadata.
--- - `tenant_scope` is the tenant's id, or 'system' for an event without a tenant.
+-- Terms, besides the shared ones in migrations/README.md and docs/guides/concepts.md:
+-- - A destination's rules say whether an event needs a tenant, how large its payload may be, and whether a client
+--   library must have validated it, which `schema_sha256` shows.
 -- - A scheduled event is suspended while its `attempt_at` is null. It is then never sent.
 SET LOCAL search_path = countersign, pg_temp;
 

@@ -3,10 +3,8 @@
 -- Entry points, and their callers:
 -- - `prepare_test_database` and `next_test_event`: the test helpers of the client libraries.
 --
--- Terms:
--- - A contract is a versioned event type with a schema, and belongs to a destination.
+-- Terms, besides the shared ones in migrations/README.md and docs/guides/concepts.md:
 -- - A receipt (`inbox_receipt`) records that a consumer has applied an event id.
--- - CS001 is the SQLSTATE of a rejected request.
 SET LOCAL search_path = countersign, pg_temp;
 
 -- Fails unless this database is marked for tests, and marks one that has nothing to lose. The mark is a comment,

@@ -5,13 +5,8 @@
 -- - `hold_appends`: every change that must not run beside an append, such as a freeze.
 -- - `route`: a trigger on the gate, the destinations and the contracts.
 --
--- Terms:
--- - A contract is a versioned event type with a schema, and belongs to a destination: a named target of events.
--- - A lane is the queue of one topic partition. A destination's lanes are numbered from its `first_lane`.
--- - A route (`outbox_route`) is the one row in which an append finds all the rules for a contract version.
--- - The gate (`outbox_gate`) is the one row that says whether appends are frozen (rejected), and which system
---   publishes: the authority. POLLING_V2 is the relay.
--- - A rule number, such as A6, refers to docs/internals/protocol.md.
+-- Terms, besides the shared ones in migrations/README.md and docs/guides/concepts.md:
+-- - A destination's lanes are numbered from its `first_lane`.
 SET LOCAL search_path = countersign, pg_temp;
 
 -- Waits for every transaction that has appended, then blocks appends until the caller's transaction ends (rule A6).

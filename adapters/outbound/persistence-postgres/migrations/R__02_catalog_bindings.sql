@@ -4,12 +4,9 @@
 -- - `publish_binding` and `require_validation`: the command `countersign contracts publish`.
 -- - `publish_destination`: a shorter form, for users' own SQL.
 --
--- Terms:
+-- Terms, besides the shared ones in migrations/README.md and docs/guides/concepts.md:
 -- - A destination's binding is its topic, number of partitions, wire format and record key. `bound` is a destination's
 --   stored row, and `wanted` the row that it is to become.
--- - A lane is the queue of one topic partition. Pending events wait there (`outbox_waiting`). A parked event waits
---   outside it (`outbox_parked`), because it has failed or its key is blocked.
--- - A batch (`outbox_window`) is the events that a relay sends together.
 -- - A capability level says which wire options a release can render: 1 adds declared headers, and 2 the formats of a
 --   schema registry. A destination's level never falls.
 --

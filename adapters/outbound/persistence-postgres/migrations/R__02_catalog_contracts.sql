@@ -4,13 +4,9 @@
 -- - `publish_contract_as`, `require_sequence` and `set_aggregate_lock`: the command `countersign contracts publish`.
 -- - `publish_contract`: a shorter form, for users' own SQL.
 --
--- Terms:
--- - A contract is a versioned event type with a schema, and belongs to a destination.
--- - A route (`outbox_route`) is the one row in which an append finds all the rules for a contract version.
--- - A rule number, such as A6, refers to docs/internals/protocol.md.
--- - An aggregate is the entity that an event is about. The events of an `ordered` contract keep their order within it.
+-- Terms, besides the shared ones in migrations/README.md and docs/guides/concepts.md:
+-- - The events of an `ordered` contract keep their order within an aggregate.
 -- - The events of a tombstone contract are sent with a null value.
--- - CS001 is the SQLSTATE of a rejected request, with the reason in DETAIL.
 SET LOCAL search_path = countersign, pg_temp;
 
 -- Publishes a contract version and returns the hash of its schema text. Idempotent; a published version cannot

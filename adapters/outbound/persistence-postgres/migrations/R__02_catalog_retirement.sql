@@ -5,14 +5,9 @@
 -- - `is_retired`: the status, the background jobs and reconciliation, which leave such a destination out.
 -- - `trim_contract_uses`: retention.
 --
--- Terms:
--- - A contract is a versioned event type with a schema, and belongs to a destination.
--- - A route (`outbox_route`) is the one row in which an append finds all the rules for a contract version. A retired
---   version's route has a `retired_reason`, and is not `open`. No route is open while appends are frozen.
--- - A position is an event's number in the outbox. Positions have gaps, and can commit out of order.
+-- Terms, besides the shared ones in migrations/README.md and docs/guides/concepts.md:
+-- - A retired version's route has a `retired_reason`, and is not `open`. No route is open while appends are frozen.
 -- - `outbox_contract_use` records the uses that `outbox_event` does not show: schedules, and events that were deleted.
--- - An event is pending in `outbox_waiting`, in a lane, which is the queue of one topic partition. It is parked in
---   `outbox_parked` if it, or an earlier event of its key, has failed.
 -- - The sentinel is the contract of the marker events that a cutover to another publisher appends.
 SET LOCAL search_path = countersign, pg_temp;
 

@@ -6,10 +6,7 @@
 -- - `rebind`: a change of a destination's binding.
 -- - `revision_here`: the relay's fetch. `republish_floor`: retention.
 --
--- Terms:
--- - A position is an event's number in the outbox. Positions have gaps, and can commit out of order.
--- - A lane is the queue of one topic partition. One relay worker owns it at a time, and discards the events that it has
---   fetched whenever the lane's revision changes.
+-- Terms, besides the shared ones in migrations/README.md and docs/guides/concepts.md:
 -- - A destination's binding is its topic, number of partitions and wire format. A new binding has new lanes, and the
 --   destination is draining (`outbox_draining`) while the old ones have pending events.
 -- - `outbox_waiting` holds the lanes' pending events. It is a ring of eight table partitions, each of which takes 2^16

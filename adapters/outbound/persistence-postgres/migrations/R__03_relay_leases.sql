@@ -6,14 +6,12 @@
 -- - `is_original_topic`: everything that would use a topic in a detached copy.
 -- - `can_serve` and `is_active_cluster`: the sharing of lanes, the status and the background jobs.
 --
--- Terms:
--- - A lane is the queue of one topic partition. One relay worker owns it at a time.
--- - A worker is the relay of one process. Its one lease (`outbox_worker`) covers all its lanes, and its token
+-- Terms, besides the shared ones in migrations/README.md and docs/guides/concepts.md:
+-- - A worker here is the relay of one process. Its one lease (`outbox_worker`) covers all its lanes, and its token
 --   identifies it. `lease_until - lease_duration` is when it last renewed. A worker that is `leaving` takes no lanes.
 -- - A worker's null `destinations` means every destination, and a null `cluster_id` means their active clusters.
--- - A destination is a name for a topic. Its active cluster (`outbox_cluster`) is the only Kafka cluster that may
---   receive its events. `previous_cluster_id` and `changed_at` describe a move that no operator has accepted yet.
--- - A rule number, such as L10, refers to docs/internals/protocol.md.
+-- - A destination's active cluster (`outbox_cluster`) is the only Kafka cluster that may receive its events.
+--   `previous_cluster_id` and `changed_at` describe a move that no operator has accepted yet.
 SET LOCAL search_path = countersign, pg_temp;
 
 -- Returns whether a worker with these destinations shares in the lanes of `destination` (rule L10).

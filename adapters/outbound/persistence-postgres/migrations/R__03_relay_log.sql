@@ -8,11 +8,7 @@
 -- - `lease_log`, `release_log`, `log_end` and `read_log`: the process that runs a subscription.
 -- - `first_needed_offsets`: retention. `trim_log`: every deletion of events.
 --
--- Terms:
--- - A position is an event's number in the outbox. Positions have gaps, and can commit out of order.
--- - A lane is the queue of one topic partition. One relay worker owns it at a time.
--- - A batch (a "window") is the events of one send. `outbox_window` has a row from when it was OPENED, and one from
---   when it was SETTLED with the broker's answer.
+-- Terms, besides the shared ones in migrations/README.md and docs/guides/concepts.md:
 -- - A reader is a subscription of a log. A replay reads a range of it again. Each is a group, which one process at a
 --   time reads under a lease (`inbox_lease`).
 -- - A replay's `parts` is null until its events have been counted. For a log it is then [[0, begin, end]], its range of

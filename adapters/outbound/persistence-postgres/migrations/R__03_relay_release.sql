@@ -7,10 +7,7 @@
 -- Entry point: `release_scope`, at the end of this file; "scope" is the stored name of an ordering key. Operator
 -- actions, erasures, republishes and maintenance call it.
 --
--- Terms:
--- - A position is an event's number in the outbox. `outbox_waiting` is the queue of pending events.
--- - A lane is the queue of one topic partition. One relay worker owns it at a time, and discards the events that it has
---   fetched whenever the lane's revision changes.
+-- Terms, besides the shared ones in migrations/README.md and docs/guides/concepts.md:
 -- - A destination is draining (`outbox_draining`) while its topic or number of partitions has changed, and its former
 --   lanes still have pending events.
 -- - A republish sends delivered events again. Its barrier is a resent event that stays parked, so that live events

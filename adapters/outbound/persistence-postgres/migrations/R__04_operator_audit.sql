@@ -7,13 +7,9 @@
 -- - `document`: an operator's audited read of a payload.
 -- - `head` and `numbers`: every view and function that reads an envelope's header or a batch's lists.
 --
--- Terms:
--- - An envelope is the JSON document that holds an event's payload. Its header is everything but the payload.
--- - A position is an event's number in the outbox. Positions have gaps, and can commit out of order.
--- - A batch (a "window") is the events of one send. `outbox_window` has a row from when it was OPENED, and one from
---   when it was SETTLED with the broker's answer.
+-- Terms, besides the shared ones in migrations/README.md and docs/guides/concepts.md:
+-- - An envelope's header is everything but the payload.
 -- - A profile, in the action `use_profile` and the subject 'profile', is the configuration that a process runs with.
--- - A rule number, such as C7, refers to docs/internals/protocol.md.
 SET LOCAL search_path = countersign, pg_temp;
 
 -- Rejects the statement that fired it. As a trigger on UPDATE, DELETE and TRUNCATE, it makes a table append-only.

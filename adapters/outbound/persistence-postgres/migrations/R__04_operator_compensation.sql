@@ -8,11 +8,8 @@
 --   compensation.
 -- - `join_writers` and `replace_event`: the running compensation.
 --
--- Terms:
--- - An event's position is its number in the outbox, which some parameters call `place`. Its envelope is the JSON
---   document that holds its payload. The envelope's header is everything but the payload.
--- - A pending event is in `outbox_waiting`, in a lane: the queue of one topic partition. A parked event is in
---   `outbox_parked` instead, because it has failed, or an earlier event of its ordering key (`partition_key_text`) has.
+-- Terms, besides the shared ones in migrations/README.md and docs/guides/concepts.md:
+-- - Some parameters call an event's position `place`. An envelope's header is everything but the payload.
 -- - `outbox_delivery` has a row only for an event that has failed or been acted on. Its state is EXHAUSTED (the relay
 --   gave up), HOLD (it must not be sent), READY (queued again) or COMPENSATED, among others. No row counts as
 --   generation 1 and row version 0. `resent_at` is set once a published event was queued again.

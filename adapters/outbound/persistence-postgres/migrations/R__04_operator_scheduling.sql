@@ -3,8 +3,7 @@
 -- Entry points, and their callers:
 -- - `scheduled_document`, `send_scheduled_now` and `restore_scheduled`: the operator API.
 --
--- Terms:
--- - An envelope is the JSON document that holds an event's payload and metadata.
+-- Terms, besides the shared ones in migrations/README.md and docs/guides/concepts.md:
 -- - A scheduled event waits in `outbox_scheduled` until `due_at`. `attempt_at` is when the relay next tries to move
 --   it to the outbox.
 -- - A suspended event has a null `attempt_at`. `countersign outbox detach` sets that in a copy of a database, which

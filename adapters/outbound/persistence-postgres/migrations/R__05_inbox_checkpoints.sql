@@ -6,9 +6,8 @@
 -- - `save_checkpoints`: before committing offsets to Kafka.
 -- - `inbox_epoch`, `inbox_lost_progress` and `require_inbox_epoch`: to notice a restore or failover.
 --
--- Terms:
--- - A subscription (`consumer_id`) is a named consumer of a topic. Its members are the processes that run it.
---   `inbox_subscription.revision` changes when an operator resets its offsets.
+-- Terms, besides the shared ones in migrations/README.md and docs/guides/concepts.md:
+-- - `inbox_subscription.revision` changes when an operator resets its offsets.
 -- - A checkpoint (`inbox_partition.next_offset`) is a partition's first offset that is not finished. Null stands for
 --   the start of the partition.
 -- - A replay (`inbox_replay`) reads a range of a topic again. Its checkpoints are a JSON object, {partition: offset}.

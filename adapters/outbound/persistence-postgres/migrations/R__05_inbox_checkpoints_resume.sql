@@ -15,10 +15,9 @@
 -- - EARLIER_RELEASE: a member of an older version.
 -- - OTHER_CLIENT: another client, such as Kafka's tools.
 --
--- Terms:
--- - A subscription (`consumer_id`) is a named consumer of a topic. Its members are the processes that run it.
+-- Terms, besides the shared ones in migrations/README.md and docs/guides/concepts.md:
 -- - An incarnation is one lifetime of a topic, from its creation to its replacement. Kafka's topic id identifies it.
--- - A log (`is_log`) is a topic that is kept in PostgreSQL instead of Kafka. It has no commits.
+-- - A log has no commits.
 -- - A replay (`inbox_replay`) reads a range of a topic again, in a consumer group of its own.
 -- - A skipped range is offsets that nobody read, because another client committed past them.
 SET LOCAL search_path = countersign, pg_temp;

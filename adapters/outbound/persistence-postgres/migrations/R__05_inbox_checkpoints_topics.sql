@@ -5,17 +5,13 @@
 -- - `previous_topics` and `complete_topic_move`: a process that starts to run the subscription.
 -- - `leave_topic`: also a subscription that leaves or takes over a log (R__05_inbox_log_readers.sql).
 --
--- Terms:
--- - A subscription (`consumer_id`) is a named consumer. `inbox_subscription` has a row for each of its topics, whose
---   `moved_to` is null until it has finished that topic, and then names the next one.
--- - A destination is a named target of events, which publishes to one topic at a time. `outbox_topic` has a row for
---   each topic that it has used, numbered in order by `incarnation`.
--- - A log (`is_log`) is a topic that is kept in PostgreSQL instead of Kafka.
--- - A stored record is a row of `inbox_hold`: a record that is held, is retrying, or waits behind one of its key. Its
---   `scope` is its key, or `PARTITION/OFFSET` if it has none. A scope's records are delivered in the order of `came`,
---   a serial number.
--- - A replay (`inbox_replay`) reads a range of a topic again. `effect_generation` is 0 except in a replay.
--- - A tick is a value of the sequence `logical_clock`, which orders actions even if the real clock is set back.
+-- Terms, besides the shared ones in migrations/README.md and docs/guides/concepts.md:
+-- - `inbox_subscription` has a row for each topic of a subscription, whose `moved_to` is null until it has finished
+--   that topic, and then names the next one.
+-- - `outbox_topic` has a row for each topic that a destination has used, numbered in order by `incarnation`.
+-- - A stored record's `scope` is its key, or `PARTITION/OFFSET` if it has none. A scope's records are delivered in the
+--   order of `came`, a serial number.
+-- - A replay (`inbox_replay`) reads a range of a topic again.
 SET LOCAL search_path = countersign, pg_temp;
 
 -- Returns the topics that a subscription must finish before it reads `topic_name`, so that it follows its destination

@@ -20,8 +20,7 @@
 -- - A transfer makes any record QUEUED.
 -- - The row is deleted when the record is applied, or when an operator skips it.
 --
--- Terms:
--- - A subscription (`consumer_id`) is a named consumer of a topic. Its members are the processes that run it.
+-- Terms, besides the shared ones in migrations/README.md and docs/guides/concepts.md:
 -- - A stored record is a row of `inbox_hold`: a Kafka record that a subscription has read but not finished. `failures`
 --   lists its failed attempts, and `row_version` rises when it is held, released or transferred.
 -- - A request is a member's attempt to deliver a record, such as a webhook call. An operator can act on the record

@@ -19,12 +19,10 @@
 -- - `refusing_group`: the status and reconciliation.
 -- - `claim_groups`: `claim_outbox`.
 --
--- Terms:
--- - A subscription (`consumer_id`) is a named consumer of a topic. Its members are the processes that run it.
+-- Terms, besides the shared ones in migrations/README.md and docs/guides/concepts.md:
 -- - The store id identifies an outbox. A detach makes a copy independent, by giving it a new store id and new groups.
 -- - An instance is one database during one run of its server.
 -- - A rival is a member of a group that belongs to another database with precedence.
--- - A log is a topic that is kept in PostgreSQL instead of Kafka. Its name is `@` and the destination's (`is_log`).
 SET LOCAL search_path = countersign, pg_temp;
 
 -- Returns a value that differs between a database and every copy of it: a physical copy has another server start time,

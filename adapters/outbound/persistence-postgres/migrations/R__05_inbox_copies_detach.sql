@@ -3,13 +3,9 @@
 --
 -- Entry point: `detach_outbox`, which `countersign outbox detach` calls.
 --
--- Terms:
+-- Terms, besides the shared ones in migrations/README.md and docs/guides/concepts.md:
 -- - The store id identifies an outbox. A detach makes a copy independent, by giving it a new store id and new groups.
--- - A lane is the queue of one topic partition. Its revision changes whenever its relay worker must discard the events
---   that it has fetched.
--- - A pending event is queued in `outbox_waiting`, or parked in `outbox_parked`. A parked event that `blocks` keeps the
---   later events of its key waiting.
--- - A rule number, such as L6, refers to docs/internals/protocol.md.
+-- - A parked event that `blocks` keeps the later events of its key waiting.
 SET LOCAL search_path = countersign, pg_temp;
 
 -- Stops the jobs that were running in the original, and returns the ids of the bulk actions that it has paused.

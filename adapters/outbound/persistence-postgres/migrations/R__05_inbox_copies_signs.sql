@@ -15,7 +15,7 @@
 -- - `is_in_service`: `countersign outbox detach`.
 -- - `claim_outbox`: `countersign outbox claim`.
 --
--- Terms:
+-- Terms, besides the shared ones in migrations/README.md and docs/guides/concepts.md:
 -- - An instance is one database during one run of its server. `database_instance()` names it as
 --   START_TIME/DATABASE_OID/TABLE_OID, and `database_objects()` returns the part after the first slash.
 -- - An address is a host, a port and a database name. A process has one for each host of its URL, or null if it
@@ -23,7 +23,6 @@
 --   Such a user's address is `*.REF@HOST:PORT/DATABASE`, and its bare form lacks the suffix.
 -- - A registration (`outbox_registration`) shows that a running process was served by this database, or by the one that
 --   it was copied from. That process has followed a switchover or a reloaded URL.
--- - A development database, as `countersign dev` uses, has a row in `outbox_development`.
 SET LOCAL search_path = countersign, pg_temp;
 
 -- Returns an address without the user's suffix.

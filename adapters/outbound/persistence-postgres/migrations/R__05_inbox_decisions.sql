@@ -10,14 +10,11 @@
 -- - `forget_decisions`: a member, after Kafka has committed an offset, and `resume_partition`.
 -- - `forget_partition_decisions`: triggers on `inbox_partition`.
 --
--- Terms:
--- - A subscription (`consumer_id`) is a named consumer of a topic. Its members are the processes that run it.
+-- Terms, besides the shared ones in migrations/README.md and docs/guides/concepts.md:
 -- - A decision is a row of `inbox_decision`. It has a record's offset, and also its id and the hashes of its value and
 --   key, which tell it from another record at the same offset.
--- - A stored record is a row of `inbox_hold`: a record that is held, is retrying, or waits behind one of its key. Its
---   `scope` is its key, and `envelope_sha256` the hash of its content.
+-- - A stored record's `scope` is its key, and `envelope_sha256` the hash of its content.
 -- - `inbox_partition` has a row for each partition that a subscription reads, with its checkpoint.
--- - `effect_generation` is 0 for normal delivery, and higher for a replay that applies events again.
 -- - Twins are two different records of another producer that have the same id and value, but another key or event type.
 --   `are_twins` compares their `twin_hash`.
 SET LOCAL search_path = countersign, pg_temp;

@@ -4,8 +4,7 @@
 -- - `save_delivery_counts`: a member, with its status report.
 -- - `prune_delivery_counts`: that function, and the relay's maintenance.
 --
--- Terms:
--- - A subscription (`consumer_id`) is a named consumer of a topic. Its members are the processes that run it.
+-- Terms, besides the shared ones in migrations/README.md and docs/guides/concepts.md:
 -- - A row of `inbox_delivery_count` is one minute of one member. Each member numbers its own minutes, so a repeated
 --   write finds the same row, and the member's clock does not matter.
 SET LOCAL search_path = countersign, pg_temp;

@@ -8,8 +8,8 @@
 -- - `record_filter` and `peer_contracts`: each replica, while it runs.
 -- - `filter_accepts` and `filter_covers`: reconciliation and an event's history.
 --
--- Terms:
--- - A subscription (`consumer_id`) is a named consumer of a topic. Its replicas are the processes that run it.
+-- Terms, besides the shared ones in migrations/README.md and docs/guides/concepts.md:
+-- - A subscription's replicas are its members.
 -- - A filter (`inbox_filter`) is a set of contracts, shared by the replicas that accept exactly those. It applies from
 --   `from_offsets` up to, but not including, `until_offsets`. Both have partition N at index N + 1.
 -- - A filter is open while `until_offsets` is null, and closed afterwards.

@@ -8,8 +8,7 @@
 -- Entry points, and their callers:
 -- - `default_group`, `enter_default_group` and `change_group_prefix`: a starting member.
 --
--- Terms:
--- - A subscription (`consumer_id`) is a named consumer of a topic. Its members are the processes that run it.
+-- Terms, besides the shared ones in migrations/README.md and docs/guides/concepts.md:
 -- - A group is a Kafka consumer group. `group-prefix` is a setting that changes the names of subscriptions' groups.
 -- - The store id identifies an outbox. A detach makes a copy of a database independent by giving it a new one, which
 --   `own_group` then appends to every group name.

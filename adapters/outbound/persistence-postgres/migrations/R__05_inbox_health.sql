@@ -5,8 +5,7 @@
 -- - `inbox_failed_record`: the lists of the operator API.
 -- - `note_incident`, `note_rejection` and `save_initial_ends`: a member.
 --
--- Terms:
--- - A subscription (`consumer_id`) is a named consumer of a topic. Its members are the processes that run it.
+-- Terms, besides the shared ones in migrations/README.md and docs/guides/concepts.md:
 -- - A stored record is a row of `inbox_hold`, which the view `inbox_stored_record` classifies:
 --   - `is_held`: it has failed for good, with the code `trouble`, and waits for an operator. It counts as held even
 --     after an operator has `released` it for a retry. `held_by_operator` means that an operator stopped its retries.
@@ -14,7 +13,6 @@
 --   - `is_scheduled`: it is in backoff, because it is retrying, or was released and has failed again.
 --   - `is_postponed`: it is scheduled because its handler asked for that, which is no failure.
 --   - Any other record is blocked behind an earlier one with the same key (`scope`).
--- - `effect_generation` is 0 for normal delivery, and higher for a replay that applies events again.
 -- - The receiver is the endpoint or handler that gets the records. A worker is a service's process that runs the
 --   subscription's handlers through this database, instead of receiving HTTP requests.
 -- - A stall is a member's report of why a partition makes no progress (`inbox_partition.reason`), such as a pause.

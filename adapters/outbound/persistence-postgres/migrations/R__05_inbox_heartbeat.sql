@@ -4,13 +4,9 @@
 --
 -- Entry point: `inbox_heartbeat`, at the end of this file, which a process with idle consumers calls.
 --
--- Terms:
--- - A subscription (`consumer_id`) is a named consumer of a topic.
--- - A stored record is a row of `inbox_hold`: a record that is held, is retrying, or waits behind one of its key.
---   `inbox_hold_count` has several rows for each partition. Their `records` add up to its number of stored records, and
+-- Terms, besides the shared ones in migrations/README.md and docs/guides/concepts.md:
+-- - `inbox_hold_count` has several rows for each partition. Their `records` add up to its number of stored records, and
 --   the sum of their `changes` rises whenever those are written.
--- - A replay delivers past records again. `effect_generation` is 0 for normal delivery, and higher for a replay that
---   also applies them again.
 -- - The epoch changes when the database is restarted or restored (`inbox_epoch`).
 SET LOCAL search_path = countersign, pg_temp;
 

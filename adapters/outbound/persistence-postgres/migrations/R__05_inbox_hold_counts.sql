@@ -11,9 +11,7 @@
 -- - `recount_holds`: a process that starts to run a subscription.
 -- - `merge_hold_counts`: `inbox_heartbeat`.
 --
--- Terms:
--- - A subscription (`consumer_id`) is a named consumer of a topic.
--- - `effect_generation` is 0 for normal delivery, and higher for a replay that applies events again.
+-- Its terms are in migrations/README.md and docs/guides/concepts.md.
 SET LOCAL search_path = countersign, pg_temp;
 
 -- Counts one change to a partition's stored records, which adds `added` of them. It runs in handlers' transactions, so

@@ -7,16 +7,12 @@
 -- - `record_lost_events`: a subscription, whenever it starts to read again.
 -- - `unread_events`: also the status.
 --
--- Terms:
--- - A destination is a named target of events, which is bound to one topic at a time.
+-- Terms, besides the shared ones in migrations/README.md and docs/guides/concepts.md:
 -- - A log is the topic of a destination whose broker is PostgreSQL; see R__03_relay_log.sql. Its name is `@` and the
 --   destination's. `outbox_log` has the position of the event at each offset, or null if the event was deleted.
--- - A position is an event's number in the outbox.
--- - A subscription (`consumer_id`) is a named consumer of a topic. `inbox_subscription` has a row for each of its
---   topics, in which `moved_to` is set once it has left that topic.
+-- - `inbox_subscription` has a row for each topic of a subscription, in which `moved_to` is set once it has left that
+--   topic.
 -- - A reader (`outbox_log_reader`) is a subscription that has not left a log. `next_offset` is its first unread offset.
--- - A stored record is a row of `inbox_hold`: a record that is held, is retrying, or waits behind one of its key.
--- - A development database, as `countersign dev` uses, has a row in `outbox_development`.
 SET LOCAL search_path = countersign, pg_temp;
 
 -- Returns why a destination cannot change from its settings `bound` to `wanted`, or null if it can. It checks only the

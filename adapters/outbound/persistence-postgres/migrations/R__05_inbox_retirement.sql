@@ -6,17 +6,13 @@
 -- - `abandoned_events`: that command, and `move_obstacle`.
 -- - `move_obstacle`: a starting subscription, and `preflight`.
 --
--- Terms:
--- - A subscription (`consumer_id`) is a named consumer of a topic. Its members are the processes that run it.
+-- Terms, besides the shared ones in migrations/README.md and docs/guides/concepts.md:
 -- - A successor is the subscription that takes over from a retired one.
--- - A stored record is a row of `inbox_hold`: a record that is held, is retrying, or waits behind one of its key.
 -- - `inbox_consumption` has a row for each event that a subscription has applied or skipped, to discard duplicates.
 --   Its two hashes, `envelope_sha256` and `twin_hash`, tell the event from another with the same id.
 -- - `inbox_subscription` has a row for each topic of a subscription. Its `moved_to` is set once the subscription has
 --   read that topic to its end, and has continued in the topic that replaces it.
--- - `effect_generation` is 0 for normal delivery, and higher for a replay that applies events again.
--- - A log is a topic that is kept in PostgreSQL instead of Kafka, and is named `@DESTINATION`. `outbox_log_reader`
---   lists its subscriptions.
+-- - `outbox_log_reader` lists a log's subscriptions.
 SET LOCAL search_path = countersign, pg_temp;
 
 -- Returns whether a process runs a subscription: a member has reported in the last minute. They do so every 2 seconds.

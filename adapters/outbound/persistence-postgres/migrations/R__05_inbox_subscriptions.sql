@@ -6,16 +6,13 @@
 -- - `record_header`: `retry_details`, and erasures.
 -- - `free_reused_offset`: a trigger on `inbox_hold`.
 --
--- Terms:
--- - A subscription (`consumer_id`) is a named consumer of a topic. Its members are the processes that run it.
--- - A stored record is a row of `inbox_hold`: a record that is held, is retrying, or waits behind one of its key.
---   Functions name one by consumer, generation, topic, partition (`part`) and offset (`at`). `failures` lists its
---   failed attempts, each with an `excerpt` of the response, which may quote the payload.
+-- Terms, besides the shared ones in migrations/README.md and docs/guides/concepts.md:
+-- - Functions name a stored record by consumer, generation, topic, partition (`part`) and offset (`at`). `failures`
+--   lists its failed attempts, each with an `excerpt` of the response, which may quote the payload.
 -- - A stored record's `scope` is its key, or `PARTITION/OFFSET` if it has none. The records of a scope are delivered in
 --   the order of `came`, a serial number. A record whose offset has lost its meaning gets the offset `-came`, and the
 --   `original_` columns say where it was read.
--- - `effect_generation` is 0 for normal delivery, and higher for a replay that applies events again.
--- - An envelope is the JSON document that holds an event's payload. Its header, which `head` returns, is the rest.
+-- - An envelope's header, which `head` returns, is everything but the payload.
 SET LOCAL search_path = countersign, pg_temp;
 
 -- Returns whether two records with the same id and value are known to be twins: they have another key or event type,

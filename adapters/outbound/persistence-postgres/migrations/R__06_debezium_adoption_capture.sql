@@ -7,14 +7,13 @@
 -- The first half of this file is what the trigger runs; start at `capture`. The second half, from `adoption_triggers`
 -- on, is what the command `countersign adopt` calls to install, change and remove the trigger.
 --
--- Terms:
+-- Terms, besides the shared ones in migrations/README.md and docs/guides/concepts.md:
 -- - An adoption is a table's row in `outbox_adoption`. The argument `adopted` is its name, which is the table's
 --   qualified name at the time. It is ACTIVE once the relay has taken over from the table's former publisher. Its
 --   `mapping` is a JSON object that says which column is the key, which the payload, and so on.
 -- - A polled table is one that a hand-written poller used to publish. Its mapping has a `view`, and
 --   R__06_debezium_polled.sql gives its trigger another function.
 -- - `columns` is a row as a JSON object, {column: text or null}.
--- - CS001 is our SQLSTATE for a rejected request.
 SET LOCAL search_path = countersign, pg_temp;
 
 -- Returns a row of any table or view as `columns`. The SET clauses keep the texts independent of the session, and in

@@ -8,8 +8,8 @@
 -- - `raise_queue_floor`: `release_adopted_rows`.
 -- - `lower_queue_floor`: the functions that put a row ahead of the others, and the trigger `note_requeued_row`.
 --
--- Terms:
--- - An adopted table is an application's own outbox table, whose inserts become events. `adopted` is its name.
+-- Terms, besides the shared ones in migrations/README.md and docs/guides/concepts.md:
+-- - `adopted` is an adopted table's name.
 -- - Its queue is its rows in `outbox_adopted_row`, in the order of `number`. A row is WAITING, QUARANTINED because it
 --   cannot become an event, or BLOCKED behind such a row of its key.
 --

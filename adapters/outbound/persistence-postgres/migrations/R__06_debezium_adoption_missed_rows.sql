@@ -6,15 +6,12 @@
 -- - `origin_only_adoptions`: `preflight`, and `adopt apply`.
 -- - `uncaptured_rows` and `acknowledge_missed_rows`: `countersign adopt`, and operators' own SQL.
 --
--- Terms:
--- - An adopted table is an application's own outbox table, whose inserts become events. Its `mapping` is the JSON form
---   of `application_core::adopt::Mapping`, and says which column is what.
+-- Terms, besides the shared ones in migrations/README.md and docs/guides/concepts.md:
 -- - A captured row waits in `outbox_adopted_row` until it becomes an event. `columns` is the row as a JSON object.
 -- - An adoption (`outbox_adoption`) is ACTIVE once the relay publishes its table. `adopted` is its name: the qualified
 --   table name. Its `source` describes the Debezium connector that used to publish the table.
 -- - `adoption_triggers` lists an adoption's triggers. `bool_and(enabled) IS NOT TRUE` means that one is disabled, or
 --   that there is none.
--- - CS001 is the SQLSTATE of a rejected row or request. The reason is in the message or DETAIL.
 SET LOCAL search_path = countersign, pg_temp;
 
 -- Lists the ids of an adoption's queued rows, for callers that may not read their other columns.

@@ -8,9 +8,7 @@
 -- - `queued_backlog` and `queued_depths`: the status and the backlog metrics.
 -- - `lock_adopted_rows`: every change to a queue.
 --
--- Terms:
--- - An adopted table is an application's own outbox table, whose inserts become events. Its `mapping` is the JSON form
---   of `application_core::adopt::Mapping`, and says which column is what.
+-- Terms, besides the shared ones in migrations/README.md and docs/guides/concepts.md:
 -- - An adopted table's queue is its rows in `outbox_adopted_row`, in the order of `number`. A row is WAITING,
 --   QUARANTINED because it cannot become an event, or BLOCKED behind such a row of its key.
 -- - The floor is the lowest `number` that a waiting row can have. Every read starts there, and not after the last row

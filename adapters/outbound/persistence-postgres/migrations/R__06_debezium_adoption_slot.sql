@@ -3,17 +3,13 @@
 -- Entry points, and their callers:
 -- - `queue_unpublished_rows` and `slot_copy_name`: `countersign adopt`, during the handover.
 --
--- Terms:
--- - An adopted table is an application's own outbox table, whose inserts become events. Its `mapping` is the JSON form
---   of `application_core::adopt::Mapping`. Among other things, it names the columns for the key, payload and route.
+-- Terms, besides the shared ones in migrations/README.md and docs/guides/concepts.md:
 -- - The handover is the switch from the table's former publisher to the relay. Its barrier is the WAL position after
 --   which our trigger sees every insert.
 -- - An adopted table's queue is its rows in `outbox_adopted_row`, in the order of `number`. Readers start at the
 --   queue's floor, a `number` below which no row is waiting (R__06_debezium_adoption_floor.sql).
 -- - An adoption (`outbox_adoption`) is HOLDING during the handover. `held` is its row, whose `source` names the
 --   connector's slot and publication.
--- - An LSN is a position in the WAL.
--- - CS001 is the SQLSTATE of a rejected request.
 SET LOCAL search_path = countersign, pg_temp;
 
 -- Returns the name of the handover's copy of a slot. A connector may drop its own slot when it stops.

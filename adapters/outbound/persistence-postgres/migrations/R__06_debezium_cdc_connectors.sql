@@ -7,16 +7,13 @@
 -- - `cdc_activate`: a cutover's switch.
 -- - `cdc_stamp`: a trigger on `outbox_event`.
 --
--- Terms:
--- - The gate (`outbox_gate`) is the one row that says whether appends are frozen, and which system publishes: the
---   authority. Each change of authority starts an epoch.
+-- Terms, besides the shared ones in migrations/README.md and docs/guides/concepts.md:
 -- - The catalog is the published contracts (event types) and destinations (topics). `outbox_route` joins them.
 -- - An event is `vouched` if its writer has validated the payload and passed `schema_sha256`.
 -- - A connector is the production one, which publishes, or a shadow, which writes to topics of its own as a trial.
 -- - An event is pending (`outbox_cdc_pending`) until it is found in the connector's topic, which a proof
 --   (`outbox_cdc_proof`) records; see R__06_debezium_cdc_proofs.sql.
 -- - A gap means that the connector may have skipped events.
--- - CS001 is the SQLSTATE of a rejected event or request, with the reasons in DETAIL.
 --
 -- States of a connector (`outbox_cdc_connector`), whose name is also that of its slot and publication:
 -- - Registered: `start_lsn` is null. Prepared: `start_lsn` is its slot's consistent point.

@@ -6,15 +6,13 @@
 -- - `cdc_proved_below`: retention.
 -- - `cdc_backfill`: `countersign cdc backfill`.
 --
--- Terms:
--- - A position is an event's number in the outbox. Positions have gaps, and can commit out of order.
+-- Terms, besides the shared ones in migrations/README.md and docs/guides/concepts.md:
 -- - A connector (`outbox_cdc_connector`) is the production one, or a shadow, which writes to topics of its own as a
 --   trial. `epoch` is set once it has published the outbox, and `retiring` once its removal has begun.
 -- - An event is pending (`outbox_cdc_pending`) until it is confirmed: found in the connector's topic.
 -- - A proof (`outbox_cdc_proof`) records a batch of confirmed events. It is complete (`proved_at`) once the connector
 --   has passed the WAL position at which they were seen. Retention waits for that.
 -- - A gap (`gap_cause`) means that the connector may have skipped events. It is unresolved until `gap_resolved_at`.
--- - CS001 is the SQLSTATE of a rejected request, with the reason in DETAIL.
 SET LOCAL search_path = countersign, pg_temp;
 
 -- Confirms the pending events whose id, key and envelope hash match these records of a topic, and saves the offsets

@@ -6,15 +6,11 @@
 -- - `cutover_runner_alive`: the cutover's status.
 -- - `guard_gate`: a trigger on `outbox_gate`.
 --
--- Terms:
--- - The gate (`outbox_gate`) is the one row that says whether appends are frozen, and which system publishes: the
---   authority. Each change of authority starts an epoch.
--- - A route (`outbox_route`) is the one row in which an append finds all the rules for a contract version.
+-- Terms, besides the shared ones in migrations/README.md and docs/guides/concepts.md:
 -- - A cutover's row is RUNNING or ABORTING while it is in progress. Once it is `committed`, it cannot be aborted.
 -- - The runner is the process that performs the cutover. `run` is its fencing token, which a later runner replaces.
 -- - A sentinel is an event that the cutover appends to see that a publisher has got that far.
--- - The authority POLLING_V2 is the relay. A managed CDC connector is a Debezium connector that Countersign has
---   registered and monitors.
+-- - A managed CDC connector is a Debezium connector that Countersign has registered and monitors.
 -- - Our SQLSTATEs are CS001 (the request is rejected) and CS010 (the gate must not change now).
 SET LOCAL search_path = countersign, pg_temp;
 

@@ -6,16 +6,12 @@
 --   history.
 -- - `batch_page_end`, `batch_scan_end` and `delivered_positions`: a verification.
 --
--- Terms:
--- - A position is an event's number in the outbox. Positions have gaps, and can commit out of order.
--- - A lane is the queue of one topic partition.
+-- Terms, besides the shared ones in migrations/README.md and docs/guides/concepts.md:
 -- - A batch (a "window") is the events of one send in one lane. `outbox_window` has a batch record for each `phase`:
 --   one from when it was OPENED, and one from when it was SETTLED with the broker's answer. A record has a range,
 --   `first_position` to `last_position`, and lists its events in `positions`, at one or more bytes each. The range can
 --   also include events of other batches.
 -- - A verification reads a topic itself, compares it with the outbox, and produces a report.
--- - `OFFSET 0` stops the planner from flattening a subquery, so that it runs as written: usually as one index lookup
---   for each outer row.
 SET LOCAL search_path = countersign, pg_temp;
 
 -- Returns a position that separates the events appended before `moment` from the later ones, which are at or above

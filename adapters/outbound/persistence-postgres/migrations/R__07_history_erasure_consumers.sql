@@ -5,14 +5,10 @@
 -- - `discard_erased_record`: a trigger on `inbox_hold`.
 -- - `is_erased_record` and `discard_record`: also a running erasure (R__07_history_erasure_job.sql).
 --
--- Terms:
--- - An aggregate is the entity that an event is about, such as one order. An event without a tenant has `system`.
--- - An envelope is the JSON document that holds an event's payload. `record_header` returns its other members, or null
---   if a record's value is no envelope.
--- - A subscription (`consumer_id`) is a named consumer of a topic. `inbox_consumption` has the events that it has
---   finished.
--- - A stored record is a row of `inbox_hold`: a record that is held, is retrying, or waits behind one of its key. One
---   that was moved has a negative offset, and its `original_` columns say where it was read.
+-- Terms, besides the shared ones in migrations/README.md and docs/guides/concepts.md:
+-- - `record_header` returns an envelope's members other than the payload, or null if a record's value is no envelope.
+-- - `inbox_consumption` has the events that a subscription has finished.
+-- - A stored record that was moved has a negative offset, and its `original_` columns say where it was read.
 -- - A marker (`outbox_erased_event`) stays in place of an erased event. `outbox_erased_offset` lists where Kafka still
 --   has its records.
 SET LOCAL search_path = countersign, pg_temp;

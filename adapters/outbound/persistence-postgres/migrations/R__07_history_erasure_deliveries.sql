@@ -5,15 +5,11 @@
 -- - `erasure_undelivered`: `countersign erasures apply`.
 -- - The others: an erasure's preview and its phases (R__07_history_erasure_job.sql).
 --
--- Terms:
--- - A position is an event's number in the outbox.
+-- Terms, besides the shared ones in migrations/README.md and docs/guides/concepts.md:
 -- - An event is pending until the broker has acknowledged it, or an operator has resolved it.
--- - A subscription (`consumer_id`) is a named consumer of a topic. It awaits an event that it accepts, until it has
---   applied, skipped, dead-lettered or passed it.
+-- - A subscription awaits an event that it accepts, until it has applied, skipped, dead-lettered or passed it.
 -- - An open filter (`inbox_filter`, with a null `until_offsets`) has the event types that a subscription now accepts.
--- - A log is a topic that is kept in PostgreSQL instead of Kafka. `outbox_log_reader` lists its subscriptions.
--- - A stored record is a row of `inbox_hold`: a record that is held, is retrying, or waits behind one of its key.
--- - A legal hold keeps an event from being erased.
+-- - `outbox_log_reader` lists a log's subscriptions.
 SET LOCAL search_path = countersign, pg_temp;
 
 -- Returns each pair of a subscription and one of the events that it awaits.

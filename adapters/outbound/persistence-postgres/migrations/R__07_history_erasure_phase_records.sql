@@ -4,15 +4,14 @@
 -- Entry point: `erase_records`, at the end of this file. `step_erasure` calls it until the phase changes, and saves the
 -- `job` that it returns.
 --
--- Terms:
+-- Terms, besides the shared ones in migrations/README.md and docs/guides/concepts.md:
 -- - A `job` is a row of `outbox_erasure`, which erases the events of an aggregate (such as one order) or a tenant.
 --   `erased` has its counts. `offsets` is its number of rows in `outbox_erased_offset`, which lists the topic records
 --   that it cannot delete. `request_timeout` is the longest time that a webhook request with one of its events can
 --   take.
 -- - A stored record that was moved, for example from a former topic, has a negative offset. Its `original_` columns
 --   say where it was read.
--- - A log (`is_log`) is a topic that is kept in PostgreSQL instead of Kafka. It has no copy of an event.
--- - `OFFSET 0` stops the planner from flattening a subquery, so that it runs as one index lookup for each outer row.
+-- - A log has no copy of an event.
 SET LOCAL search_path = countersign, pg_temp;
 
 -- Lists the Kafka record from which a stored record was read, unless the job has done so. Returns the number of

@@ -3,11 +3,9 @@
 --
 -- Entry point: `erase_imported_envelopes`, which `finish_erasure` calls.
 --
--- Terms:
+-- Terms, besides the shared ones in migrations/README.md and docs/guides/concepts.md:
 -- - A `job` is a row of `outbox_erasure`, which erases the events of an aggregate (such as one order) or a tenant.
 --   Those of its columns `aggregate_id`, `aggregate_type` and `tenant_scope` that are null match every event.
--- - An envelope is the JSON document that holds an event's payload.
--- - An event with a legal hold is not erased.
 SET LOCAL search_path = countersign, pg_temp;
 
 -- Overwrites a job's envelopes in the imported tables. `notes` names the tables that it could not change.

@@ -8,11 +8,9 @@
 -- - `record_dead_letter`: a consumer.
 -- - `keep_failed_attempts`: a trigger on `inbox_hold`.
 --
--- Terms:
+-- Terms, besides the shared ones in migrations/README.md and docs/guides/concepts.md:
 -- - An attempt, in JSON, has its time (`at`), `status`, `reason` and `excerpt`. The status is that of HTTP, 0 for a
 --   worker's error, or null without a response. The excerpt is the start of the response or error.
--- - A consumer's effect generation is 0 for normal delivery, and higher for a replay that applies events again.
--- - A development database, as `countersign dev` uses, has a row in `outbox_development`.
 SET LOCAL search_path = countersign, pg_temp;
 
 -- Saves a JSON array of attempts, if their event is in this outbox. An excerpt can quote the payload, so only a

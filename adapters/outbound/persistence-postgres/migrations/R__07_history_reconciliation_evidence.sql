@@ -6,15 +6,8 @@
 -- - `acknowledgements` and `unresolved_events`: also the check of subscriptions, in
 --   R__07_history_reconciliation_evidence_inbox.sql.
 --
--- Terms:
--- - A position is an event's number in the outbox. Positions have gaps, and can commit out of order.
--- - A lane is the queue of one topic partition.
--- - A batch (a "window") is the events of one send. `outbox_window` has a row from when it was OPENED, and one from
---   when it was SETTLED with the broker's answer. An event's offset in a SETTLED row is its acknowledgement. An event
---   that was sent again has several.
--- - A tick is a value of the sequence `logical_clock`, which orders actions even if the real clock is set back.
--- - `OFFSET 0` stops the planner from flattening a subquery, so that it runs as written: usually as one index lookup
---   for each outer row.
+-- Terms, besides the shared ones in migrations/README.md and docs/guides/concepts.md:
+-- - An event's offset in a batch's SETTLED row is its acknowledgement. An event that was sent again has several.
 SET LOCAL search_path = countersign, pg_temp;
 
 -- The acknowledged batches, with the time and tick of their sending and of their acknowledgement. `positions` and

@@ -4,10 +4,7 @@
 -- Entry points, and their callers:
 -- - `reconciliation_status` and `stalled_accounts`: the status and the operator API.
 --
--- Terms:
--- - A position is an event's number in the outbox. Positions have gaps, and can commit out of order.
--- - A destination is a named target of events, which is bound to one topic at a time.
--- - A subscription (`consumer_id`) is a named consumer of a topic.
+-- Terms, besides the shared ones in migrations/README.md and docs/guides/concepts.md:
 -- - An account (`outbox_account`) is the progress of one check: of a subscription, or of the destination's publication
 --   if `consumer_id` is empty. Events below its watermark, `checked_below`, have been examined. Those of them that may
 --   still arrive are listed in `in_transit`.

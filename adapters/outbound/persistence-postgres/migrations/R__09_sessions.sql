@@ -204,7 +204,7 @@ BEGIN
              WHERE p.route = ANY (ARRAY[command_route(handler.actor, handler.name, handler.profile)])
                AND p.due_at <= now() AND (p.owner IS NULL OR p.owned_until <= clock_timestamp())
                -- Being due does not prove that a command is first in its session. A row that is inserted without
-               -- `due_at`, as in `admit_expecting` (src/sessions/commands.rs), is due at once.
+               -- `due_at`, as by `admit` in src/sessions/commands.rs, is due at once.
                AND p.sequence = (SELECT min(sequence) FROM command_pending WHERE session = p.session)
              ORDER BY p.route, p.due_at LIMIT most FOR UPDATE OF p SKIP LOCKED) AS due
          ORDER BY due.due_at LIMIT most

@@ -5,15 +5,13 @@
 -- - `live_relays` and `deployment_inventory`: the status.
 -- - `change_has_ended`: reconciliation.
 --
--- Terms:
--- - A destination is a name for a topic. A lane is the queue of one of its partitions.
+-- Terms, besides the shared ones in migrations/README.md and docs/guides/concepts.md:
 -- - A relay holds a lease (`outbox_worker`) while it can send. It is blocked while it cannot reach Kafka.
 -- - A finding is a problem that a process has noticed, with a code such as DESTINATION_CHANGED. A process's report
 --   (`outbox_process`) is the list of its findings.
 -- - Reconciliation checks that events have arrived. An account (`outbox_account`) is its progress for a subscription,
 --   or for the destination itself if `consumer_id` is empty.
 -- - A verification reads a topic and compares it with the outbox.
--- - A rule number, such as L7, refers to docs/internals/protocol.md.
 SET LOCAL search_path = countersign, pg_temp;
 
 -- Lists the destinations whose topics, according to a process's findings, are not as its configuration declares.
@@ -107,7 +105,7 @@ BEGIN
 END $$;
 
 -- Returns the live relays, the destinations and the contracts as one JSON document, which is read as
--- `application_core::operator::ports::status::Inventory`.
+-- `application_core::status::ports::Inventory`.
 CREATE OR REPLACE FUNCTION deployment_inventory() RETURNS json
     LANGUAGE sql SECURITY DEFINER SET search_path FROM CURRENT
 AS $$

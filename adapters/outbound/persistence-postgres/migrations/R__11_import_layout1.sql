@@ -4,11 +4,10 @@
 -- - `number_list` and `layout1_failure_class`: the import in `countersign migrate`.
 -- - The other functions: the triggers that the import leaves on the former tables.
 --
--- Terms:
+-- Terms, besides the shared ones in migrations/README.md and docs/guides/concepts.md:
 -- - Layout 1 is the set of tables that Countersign's prototype had, in a schema of the application's.
--- - An envelope is the JSON document that holds an event's metadata and, as its last member, the payload.
+-- - An envelope's last member is the payload.
 -- - The inbox (`inbox_consumption`) records the events that each consumer has applied, for deduplication.
--- - `refuse` aborts the transaction with SQLSTATE CS001, a rejected event.
 SET LOCAL search_path = countersign, pg_temp;
 
 -- Encodes a list of one number for a batch's history row, as `numbers` decodes it: zigzag (the sign becomes the lowest

@@ -1,5 +1,7 @@
 //! The outbox on PostgreSQL: its schema, the relay's side and the operators' side.
 //!
+//! `docs/guides/concepts.md` defines the terms that the modules share, such as lane and position.
+//!
 //! Invariant: every transaction sets its own isolation level and timeouts, so the store does not
 //! depend on session settings and works through a pooler. Applications add events through the SQL
 //! function `countersign.append`, in their own transactions.

@@ -1,6 +1,6 @@
 //! Creates the Kafka consumer of a *subscription*: an entry in the configuration whose events go to
-//! a webhook or to workers. An *external* subscription reads another service's topic instead of
-//! one of this outbox. A *contract* is an event type.
+//! a webhook or to workers. An *external* subscription reads another service's topic instead of one
+//! of this outbox.
 
 use crate::brokers::kafka::login::connection;
 use crate::config::{Profile, Subscription};

@@ -2,8 +2,8 @@
 //! no event, even if it commits late, and the audit log shows who approved an action. The search
 //! index covers complete ranges of 960 positions.
 //!
-//! A position is an event's number in the outbox. `append(&app, prefix, n, k)` appends `n` events
-//! that cycle through `k` aggregates, named `prefix-0`, `prefix-1` and so on.
+//! `append(&app, prefix, n, k)` appends `n` events that cycle through `k` aggregates, named
+//! `prefix-0`, `prefix-1` and so on.
 
 use crate::app::{TestApp, eventually};
 use crate::inbox::topics::fixture::await_row_count;

@@ -1,9 +1,8 @@
 //! Commands that succeed still warn of what will go wrong later, and the console does not show an
 //! unwanted event as a lost one.
 //!
-//! A contract is a versioned event type. In shell lines, `cs` is the binary.
-//! `append(&app, prefix, n, k)` appends `n` events that cycle through `k` aggregates, named
-//! `prefix-0`, `prefix-1` and so on.
+//! In shell lines, `cs` is the binary. `append(&app, prefix, n, k)` appends `n` events that cycle
+//! through `k` aggregates, named `prefix-0`, `prefix-1` and so on.
 
 use super::assert_mentions;
 use crate::app::{TestApp, eventually};

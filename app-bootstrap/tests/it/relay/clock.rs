@@ -1,7 +1,6 @@
 //! When the database's clock is set back, leases and other deadlines must not last longer by that
 //! step. The tests move the stored times forward, which has the same effect.
 //!
-//! A lane is the part of the outbox that goes to one partition, and a relay owns it under a lease.
 //! The topic has six partitions. `Worker::new(&app, 1, "a")` simulates relay worker 1 on the Kafka
 //! cluster `a`.
 

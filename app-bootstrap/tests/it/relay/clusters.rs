@@ -2,7 +2,6 @@
 //! while the first is in use, until an operator accepts it. `Worker::renew` returns how many of the
 //! six lanes the worker owns, and its problems.
 //!
-//! A lane is the part of the outbox that goes to one partition, and a relay owns it under a lease.
 //! `Worker::new(&app, 1, "a")` simulates `worker-1` on the cluster `a`.
 
 use super::workers::{Worker, await_readiness, copy_with, execute, use_documented_roles};

@@ -1,8 +1,7 @@
 //! The relay reports database, broker and topic outages promptly, and recovers automatically.
 //!
 //! `STORE_AWAY` is the code for an unavailable database. A relay's descriptor is its entry in
-//! `countersign describe`. A lane is the part of the outbox that goes to one partition, and a relay
-//! owns it under a lease. `app.append(0..5)` appends one event to each of the aggregates `order-0`
+//! `countersign describe`. `app.append(0..5)` appends one event to each of the aggregates `order-0`
 //! to `order-4`.
 
 use crate::EXIT_UNHEALTHY;

@@ -1,7 +1,5 @@
 //! A contract version can be retired once it is unused, and then rejects appends. A destination
 //! whose contracts are all retired leaves `status` once its subscribers have finished.
-//!
-//! A contract is a versioned event type, and a destination is the logical name of a topic.
 
 use super::append_rules::run_as;
 use super::scheduled::assert_rejected;

@@ -1,7 +1,6 @@
 //! The relay keeps delivering in order with a busy aggregate, many or added partitions, and
 //! thousands of failed events. The operator's pages stay fast too.
 //!
-//! A lane is the part of the outbox that goes to one partition, and a relay owns it under a lease.
 //! `outbox_window` has a row for each batch when it is opened, and one when it is settled. Events
 //! behind a failed event of their aggregate are *parked*.
 

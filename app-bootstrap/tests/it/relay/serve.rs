@@ -1,8 +1,7 @@
 //! `countersign serve` delivers appended events with only the relay's role, takes over a killed
 //! relay's lanes, and reports its state in its descriptor, the output of `describe`.
 //!
-//! A lane is the part of the outbox that goes to one partition, and a relay owns it under a lease.
-//! The topic has six. `app.described()` returns the descriptor of each running process.
+//! The topic has six partitions. `app.described()` returns the descriptor of each running process.
 
 use crate::app::{PARTITIONS, TestApp, eventually};
 use sqlx::{AssertSqlSafe, PgConnection, Row as _};

@@ -1,8 +1,7 @@
 //! Two services can share a database, each with its own profile, contracts and destination. A relay
 //! delivers and verifies only its own profile's destinations.
 //!
-//! A destination is the logical name of a topic. A lane is the part of the outbox that goes to one
-//! partition, and a relay owns it under a lease. Each topic has six partitions.
+//! Each topic has six partitions.
 
 use super::workers::{await_readiness, copy_with, execute, use_documented_roles};
 use crate::app::TestApp;

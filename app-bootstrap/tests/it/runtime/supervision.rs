@@ -1,8 +1,6 @@
 //! If a supervised task panics, returns early or hangs, `serve` and `dev` release their lanes, log
 //! the cause and exit with 1. A panic in an HTTP request ends only that request. A test injects a
 //! fault by writing `FAULT:TASK` to a file that `src/runtime/fault.rs` watches.
-//!
-//! A lane is the part of the outbox that goes to one partition, and a relay owns it under a lease.
 
 use crate::app::{TestApp, eventually, get, signal};
 use crate::health::enable_metrics;

@@ -1,7 +1,6 @@
 //! The status names any job, lane or subscription that has work but makes no progress, even without
 //! an outage.
 //!
-//! A lane is the part of the outbox that goes to one partition, and a relay owns it under a lease.
 //! The *stall limit* is how long work may make no progress before it is reported.
 //! `serve_with_stall_limit` takes the longest interval of a job and that limit, in milliseconds.
 

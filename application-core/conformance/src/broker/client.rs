@@ -1,5 +1,5 @@
 //! The fake broker's client: producers that send each lane's batches in order, and retry until
-//! acknowledged or timed out. A lane is the part of the outbox that goes to one partition.
+//! acknowledged or timed out.
 //!
 //! A producer splits each of the relay's batches into chunks of random size, one per request.
 //! Every random choice comes from `Cluster::draw`, which returns a seeded number below its bound.

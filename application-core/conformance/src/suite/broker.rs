@@ -1,8 +1,8 @@
 //! Cases for the [`RelayBroker`] port, through which the relay publishes.
 //!
-//! A *lane* is the part of the outbox that goes to one partition. A batch's result lists the
-//! offsets of its acknowledged prefix, and says how it ended: `Complete`, `Refused` if the broker
-//! rejected a record, `Failed` on another error, or `Short` if it stopped early without an error.
+//! A batch's result lists the offsets of its acknowledged prefix, and says how it ended:
+//! `Complete`, `Refused` if the broker rejected a record, `Failed` on another error, or `Short` if
+//! it stopped early without an error.
 
 use super::{Arrived, BrokerSubject};
 use application_core::relay::ports::{

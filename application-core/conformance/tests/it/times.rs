@@ -2,8 +2,8 @@
 //! a batch is acknowledged. With a slow store or busy lanes, it still renews its lease, bounds its
 //! transactions and shares lanes with a new relay.
 //!
-//! A lane is the relay's queue for one partition, which it owns under a lease. Time is manual: a
-//! sleep advances the clock and yields. An offset of -1 means that the broker reported none.
+//! Time is manual: a sleep advances the clock and yields. An offset of -1 means that the broker
+//! reported none.
 
 use application_core::clock::{Clock as _, Timer as _};
 use application_core::relay::ports::Activity;

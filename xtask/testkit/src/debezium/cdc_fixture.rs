@@ -1,8 +1,7 @@
 //! An outbox whose events a Debezium connector can publish, for tests of change data capture (CDC).
 //!
 //! The *authority* is the system that publishes: the polling relay or the connector. A *cutover* is
-//! the guarded procedure that changes it, which this fixture bypasses. The *profile* is the
-//! application's configuration file.
+//! the guarded procedure that changes it, which this fixture bypasses.
 
 use super::connect::{CONNECT_LIMIT, Connect, read, records};
 use crate::service::app::{TestApp, within};

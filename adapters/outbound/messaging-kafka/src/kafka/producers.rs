@@ -1,6 +1,5 @@
-//! The running producers, and the assignment of lanes to them. A *lane* is the part of the outbox
-//! that goes to one partition. A producer's [`Role`] is either to serve one numbered *group* of
-//! healthy lanes, or to send the records of failed lanes one by one.
+//! The running producers, and the assignment of lanes to them. A producer's [`Role`] is either to
+//! serve one numbered *group* of healthy lanes, or to send the records of failed lanes one by one.
 //!
 //! librdkafka sends one request per partition, and a broker serves a connection's requests in turn.
 //! Many lanes are therefore spread over several producers, each with its own connections.

@@ -1,9 +1,9 @@
 //! The relay under broker and topic faults. Every valid event must be published in order without
 //! operator action, and lane readiness must reflect the fault while it lasts.
 //!
-//! A lane is the part of the outbox that goes to one partition. The brokers have the ids 1 to 3.
-//! `freeze` suspends one with its connections open, and `resume` also restarts a killed one.
-//! `event(number, payload_bytes)` builds an event, and `batch(partition, events)` a batch.
+//! The brokers have the ids 1 to 3. `freeze` suspends one with its connections open, and `resume`
+//! also restarts a killed one. `event(number, payload_bytes)` builds an event, and
+//! `batch(partition, events)` a batch.
 
 use crate::brokers::{BROKER_TIMEOUT, Brokers, ClusterLock, Listener};
 use crate::harness::{PARTITIONS, RelayHarness, TIMEOUT, configuration, plain};

@@ -1,8 +1,7 @@
 //! Runs the production relay between an in-memory store and real brokers.
 //!
 //! Each test injects its own broker faults. This harness checks the delivered events as a
-//! deduplicating consumer would see them. A *lane* is the part of the outbox that goes to one
-//! partition, and an *aggregate* is an entity whose events must stay in order.
+//! deduplicating consumer would see them.
 
 use crate::brokers::{BROKER_TIMEOUT, Brokers, Listener};
 use application_core::clock::{Clock, Timer};

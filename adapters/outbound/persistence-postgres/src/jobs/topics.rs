@@ -1,8 +1,7 @@
 //! Records each destination's cluster and topic id, and tracks partition handovers. Adding
 //! partitions moves keys, so a *handover* keeps the new lanes closed until consumers have read the
-//! old partitions to their end offsets. A *lane* is the outbox's queue for one partition. A
-//! destination's `binding_revision` rises when its topic or partition count changes, and so
-//! identifies the handover.
+//! old partitions to their end offsets. A destination's `binding_revision` rises when its topic or
+//! partition count changes, and so identifies the handover.
 //!
 //! Invariant: a handover is created in the transaction that creates its lanes, so they are never
 //! open before it.

@@ -1,10 +1,10 @@
 //! Tests the operator actions that change many events at once, and the queries over large numbers
 //! of failed events.
 //!
-//! A lane is the queue of one partition. `outbox_waiting` has the pending events, `outbox_delivery`
-//! the failed ones (`EXHAUSTED`), and `outbox_parked` those that wait behind a failed event of
-//! their aggregate. `Worker::deliver_once` delivers one batch per lane, and returns the events'
-//! positions (their numbers in the outbox) by lane.
+//! `outbox_waiting` has the pending events, `outbox_delivery` the failed ones (`EXHAUSTED`), and
+//! `outbox_parked` those that wait behind a failed event of their aggregate. `Worker::deliver_once`
+//! delivers one batch per lane, and returns the events' positions (their numbers in the outbox) by
+//! lane.
 
 use crate::concurrency::add_partitions;
 use crate::gate::{action_context, perform};

@@ -2,9 +2,8 @@
 //! binding. It fails with SQLSTATE CS002 (frozen), or with 40001 (serialization failure) if its
 //! snapshot is too old to show the change.
 //!
-//! A *freeze* makes appends fail. The *authority* is the system that publishes events, and each
-//! change of it starts a new *epoch*. A *binding* gives a destination its topic and partition
-//! count, with one *lane* (a queue) for each partition.
+//! A *freeze* makes appends fail. A *binding* gives a destination its topic and partition count,
+//! with one *lane* (a queue) for each partition.
 
 use crate::test_db::{Login, TestDatabase, run};
 use application_core::operator::ports::{

@@ -1,4 +1,6 @@
 //! The store on a real PostgreSQL: the conformance suites, and behaviour specific to PostgreSQL.
+//!
+//! `docs/guides/concepts.md` defines the terms that the modules share, such as lane and position.
 
 mod aggregate_locks;
 mod append;

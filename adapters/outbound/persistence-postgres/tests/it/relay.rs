@@ -1,9 +1,9 @@
 //! Tests the relay's leases, fetches and writes, and provides the [`Worker`] that other tests use
 //! in place of a relay.
 //!
-//! A *lane* is the part of the outbox that goes to one partition. A worker leases lanes, fetches
-//! their pending events, *opens* a batch before it sends them, and *settles* it with the result.
-//! A fetch returns the lane's *revision*; a write that is based on an outdated one is `Stale`.
+//! A worker leases lanes, fetches their pending events, *opens* a batch before it sends them, and
+//! *settles* it with the result. A fetch returns the lane's *revision*; a write that is based on an
+//! outdated one is `Stale`.
 
 mod plans;
 mod truncation;

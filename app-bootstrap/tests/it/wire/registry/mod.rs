@@ -1,6 +1,5 @@
 //! Tests of the wire formats that use a schema registry (Avro, Protobuf and JSON Schema), and their
-//! shared fixtures. A destination is the logical name of a topic, and a contract is a versioned
-//! event type.
+//! shared fixtures.
 
 mod confluent;
 mod consuming;

@@ -3,8 +3,8 @@
 //!
 //! `history.business` records what the application and its operators did: the `committed` events,
 //! and the ids of those that an operator abandoned (`disposed`). An event's `ordering_key` is an
-//! index into `ordering_keys()`. A *lane* is the part of the outbox that goes to one partition.
-//! With `plan.uses_log`, the relay publishes to a log in the store instead of the broker.
+//! index into `ordering_keys()`. With `plan.uses_log`, the relay publishes to a log in the store
+//! instead of the broker.
 
 use super::history::{Committed, History, order_key, ordering_keys};
 use application_core::inbox::ports::{EventLog as _, ReadLimit, Record};

@@ -1,5 +1,5 @@
--- Describes the table or view $1 as the JSON of `application_core::adopt::Table`: its columns, the publications that
--- send its inserts, and the database's replication slots. Returns no row if it does not exist.
+-- Describes the table or view $1 as the JSON of `application_core::debezium::adopt::Table`: its columns, the
+-- publications that send its inserts, and the database's replication slots. Returns no row if it does not exist.
 WITH target AS (
     SELECT c.oid, c.relkind, n.nspname, c.relname FROM pg_class c JOIN pg_namespace n ON n.oid = c.relnamespace
      WHERE c.oid = to_regclass($1) AND c.relkind IN ('r', 'p', 'v')

@@ -1,5 +1,5 @@
 -- Returns each adopted table (an application's outbox table whose inserts become events) as the JSON of
--- `application_core::adopt::Status`.
+-- `application_core::debezium::adopt::Status`.
 --
 -- Its captured rows are WAITING to become events, QUARANTINED, or BLOCKED behind a quarantined row of their key. Each
 -- count stops at $1, so that the cost is bounded.

@@ -64,8 +64,8 @@ enum RootCommand {
     /// Prepare a rollout as the schema's owner: check, migrate, grant the profile's users their
     /// roles, and publish
     Prepare(inbound_cli::Database<Secret>),
-    /// Develop without Kafka: migrate, reload contracts, print events, deliver webhooks and serve
-    /// the console
+    /// Develop without Kafka: migrate, reload contracts, print events, deliver them to workers and
+    /// webhooks, and serve the console
     Dev(dev::Dev),
     /// Take over an outbox table from Debezium, without changing its producers or consumers
     Adopt(adopt::Adopt),

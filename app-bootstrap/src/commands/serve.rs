@@ -1,5 +1,5 @@
 //! `countersign serve`: publishes the outbox's events to Kafka, JetStream or a log in PostgreSQL,
-//! delivers them to webhook subscriptions, and runs the background jobs, until it is stopped.
+//! delivers them to workers and webhooks, and runs the background jobs, until it is stopped.
 //!
 //! Invariant: the status endpoints answer from before the first connection attempt until the
 //! process exits.

@@ -41,7 +41,7 @@ pub struct DeploymentStatus {
     pub destinations: Vec<DestinationLine>,
     /// The published contract versions.
     pub contracts: Vec<ContractLine>,
-    /// The webhook subscriptions and Rust consumers.
+    /// The subscriptions of workers and webhooks, and the Rust consumers.
     pub subscriptions: Vec<SubscriptionLine>,
     /// The adopted tables.
     pub adopted_tables: Vec<AdoptedTableLine>,

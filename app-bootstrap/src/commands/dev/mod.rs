@@ -1,4 +1,4 @@
-//! `countersign dev`: the relay, the webhook subscriptions and the console on PostgreSQL alone,
+//! `countersign dev`: the relay, the subscriptions and the console on PostgreSQL alone,
 //! without Kafka.
 //!
 //! Invariant: it relays only from a database that is marked for development, and never writes to

@@ -52,7 +52,7 @@ pub enum Command<S: SecretRef> {
     /// Check that `serve` can run: connects to the database and the broker, and changes nothing
     #[command(after_help = PREFLIGHT_EXIT_CODES)]
     Preflight,
-    /// Run the relay and the webhook subscriptions until interrupted
+    /// Run the relay, and deliver events to workers and webhooks, until interrupted
     Serve,
     /// Show or validate the profile offline
     #[command(subcommand)]

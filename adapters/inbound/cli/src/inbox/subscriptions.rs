@@ -8,8 +8,8 @@ use library_operator_api::subscriptions::SubscriptionList;
 
 #[derive(Debug, Subcommand)]
 pub enum Subscriptions {
-    /// List webhook subscriptions and Rust consumers with their state and lag, and consumers that
-    /// only call `receive`
+    /// List the subscriptions of workers and webhooks, and the Rust consumers, with their state and
+    /// lag. Also list consumers that only call `receive`
     List {
         /// List only the consumers that only call `receive`; --json omits them without this flag
         #[arg(long)]

@@ -14,7 +14,7 @@ pub enum Broker {
     /// Publish events to Kafka topics
     #[default]
     Kafka,
-    /// Keep events in the database, and deliver them as webhooks
+    /// Keep events in the database, and deliver them to workers and webhooks
     Postgresql,
 }
 

@@ -31,14 +31,17 @@ base: &card
 cards:
   - <<: *card
     cardId: "messaging-outbox-publish.v1"
+    cardVersion: 2
     scenarioVersion: 3
     guarantees:
-      - "an event commits atomically with the application's rows"
-      - "an event is resolved only by a broker acknowledgement or an operator action"
+      - "an event commits or rolls back with the transaction that appends it"
+      - "a rejected append aborts that transaction, even if the caller ignores the error"
+      - "an event is resolved only by a broker acknowledgement, a CDC proof or an operator action"
       - "unresolved events stay visible to operators"
     explicitNonGuarantees:
       - "exactly-once delivery: consumers need an inbox"
       - "that any consumer processes the event"
+      - "delivery without an operator, once the broker has rejected an event or its automatic publication age has passed"
     requiredScenarios:
       - "shared-contract/clients/rust/tests/it/append.rs::a_row_and_its_event_commit_together"
       - "shared-contract/clients/rust/tests/it/append.rs::ignoring_a_rejected_append_commits_nothing"
@@ -94,6 +97,7 @@ cards:
 
   - <<: *card
     cardId: "nats-jetstream-acknowledged.v1"
+    cardVersion: 2
     providerId: "async-nats"
     providerVersion: "0.53"
     topologyProfile: "nats-jetstream-acknowledged.v1"
@@ -107,7 +111,7 @@ cards:
       - "a single message per event after the duplicate window"
       - "order between aggregates"
       - "that a stream survives a power failure without replicas or sync_interval: always"
-      - "detection of a database copy, or of a relay on another NATS cluster"
+      - "detection of a database copy that looks like a restart, or of a relay on another NATS cluster"
     requiredScenarios:
       - "adapters/outbound/messaging-nats/tests/it/jetstream/sending.rs::a_failed_event_is_not_overtaken_and_retries_are_deduplicated"
       - "adapters/outbound/messaging-nats/tests/it/jetstream/sending.rs::a_later_delivery_is_not_deduplicated"
@@ -118,20 +122,25 @@ cards:
 
   - <<: *card
     cardId: "postgresql-event-log.v1"
+    cardVersion: 2
+    scenarioVersion: 2
     providerId: "postgresql"
     providerVersion: "16, 17, 18"
     topologyProfile: "postgresql-event-log.v1"
     resourceBounds: ["one unsettled batch per lane", "postgres.consumer-memory"]
     guarantees:
       - "an event enters its destination's log in the transaction that records its delivery"
-      - "offsets follow commit order, and are never reused"
+      - "offsets follow the commit order of those transactions, so a reader never passes an entry that commits later"
       - "one process at a time delivers a subscription, and another takes over when its lease expires"
       - "retention keeps an event until every subscription has read it"
-      - "the subscriptions of a restored dump are paused until an operator unpauses them"
+      - "a database that may be a copy, such as a restored dump, delivers nothing until an operator claims or detaches it"
+      - "the subscriptions of a detached copy are paused until an operator unpauses them"
     explicitNonGuarantees:
       - "a second copy of an event: the outbox holds the only one"
+      - "that an offset names the same event after a restore or failover that loses commits"
       - "delivery of an event that an erasure deletes before it is read"
-      - "detection of a physical copy of the database, such as a snapshot"
+      - "detection of a snapshot at the original's address, or of any snapshot if postgres.address is changing"
+      - "that other keys continue once 10,000 records are stored behind held ones"
       - "more throughput for one subscription from more processes"
     requiredScenarios:
       - "application-core/conformance/tests/it/simulation.rs::a_log_keeps_every_event_in_order_through_failovers"
@@ -140,18 +149,22 @@ cards:
       - "app-bootstrap/tests/it/inbox/log/retention.rs::retention_keeps_unread_events"
       - "app-bootstrap/tests/it/inbox/log/retention.rs::an_erasure_names_each_subscription_that_loses_an_event"
       - "app-bootstrap/tests/it/inbox/log/copies.rs::a_restored_dump_posts_nothing_until_it_is_claimed"
+      - "app-bootstrap/tests/it/inbox/log/copies.rs::a_snapshot_with_the_profile_of_production_posts_nothing"
+      - "app-bootstrap/tests/it/inbox/log/copies.rs::detaching_pauses_the_subscriptions"
+      - "app-bootstrap/tests/it/inbox/workers/mod.rs::a_failing_handler_holds_only_its_key_and_its_error_is_an_audited_read"
     evidenceTasks: ["cargo xtask test", "cargo xtask evidence", "cargo xtask matrix"]
-    runbookIds: ["STORE_AWAY", "SUBSCRIPTION_PAUSED", "SUBSCRIPTION_UNSERVED", "move-to-kafka"]
+    runbookIds: ["STORE_AWAY", "SUBSCRIPTION_PAUSED", "SUBSCRIPTION_UNSERVED", "move-to-kafka", "DATABASE_COPY"]
     owner: "outbound-persistence-postgres"
 
   - <<: *card
     cardId: "postgresql-polling-outbox.v2"
-    cardVersion: 2
+    cardVersion: 3
     scenarioVersion: 3
     providerId: "postgresql"
     providerVersion: "16, 17, 18"
     guarantees:
-      - "any transaction can append an event by calling one SQL function"
+      - "a transaction of a user with the role countersign_business appends an event by calling one SQL function, unless appends are frozen"
+      - "after a freeze or a change of authority, no earlier append is still uncommitted"
       - "lease expiry uses the database's clock"
     explicitNonGuarantees:
       - "atomicity across two databases"
@@ -169,14 +182,15 @@ cards:
 
   - <<: *card
     cardId: "postgresql-lane-windows.v1"
+    cardVersion: 2
     scenarioVersion: 2
     providerId: "postgresql"
     providerVersion: "16, 17, 18"
     guarantees:
-      - "one worker at a time sends a partition's events"
-      - "a batch is recorded in the database before its first record is sent"
+      - "one relay at a time holds the lease of a lane, which is the part of the outbox for one partition"
+      - "a batch is recorded in the database before its first record is sent, or in the same transaction for a log in PostgreSQL"
     explicitNonGuarantees:
-      - "that a worker stops sending as soon as its lease expires"
+      - "that a relay stops sending as soon as its lease expires"
     resourceBounds: ["relay.batch-size"]
     requiredScenarios:
       - "app-bootstrap/tests/it/relay/serve.rs::a_killed_relay_is_replaced_within_seconds"
@@ -189,12 +203,15 @@ cards:
 
   - <<: *card
     cardId: "json-schema-envelope.v1"
+    cardVersion: 2
     scenarioVersion: 2
     guarantees:
-      - "the payload is sent exactly as the application serialized it"
-      - "a payload that was not prevalidated is validated before it is sent"
+      - "the envelope is built once, and has the payload's text exactly as the application passed it"
+      - "the relay validates a payload that was not prevalidated before it sends it"
     explicitNonGuarantees:
       - "that an application that supplies a schema hash has validated the payload"
+      - "that the record's value has that text: Avro, Protobuf, the record format and tombstones convert it"
+      - "validation of the contents of an adopted table's rows, or of plain SQL appends that cdc.unvalidated-payloads allows"
     resourceBounds: ["1048576 bytes of envelope"]
     requiredScenarios:
       - "shared-contract/clients/rust/tests/it/golden.rs::valid_appends_store_the_golden_bytes"
@@ -255,8 +272,10 @@ cards:
 
   - <<: *card
     cardId: "kafka-compression-none.v1"
+    cardVersion: 2
     scenarioVersion: 2
-    guarantees: ["records are sent uncompressed, exactly as stored"]
+    guarantees:
+      - "batches are sent uncompressed"
     explicitNonGuarantees: ["reduced request sizes"]
     requiredScenarios:
       - "adapters/outbound/messaging-kafka/tests/it/sending.rs::sends_the_first_record_alone_and_later_batches_in_order"
@@ -266,21 +285,28 @@ cards:
 
   - <<: *card
     cardId: "per-key-normal-path-sequence-detectable.v1"
-    cardVersion: 3
-    scenarioVersion: 3
+    cardVersion: 4
+    scenarioVersion: 4
     guarantees:
-      - "events of one aggregate are sent in order"
+      - "after deduplication, the events of one aggregate arrive in commit order, because an append locks its aggregate"
+      - "a failed event of an ordered contract blocks the later events of its ordering key, and no others"
       - "consumers can detect duplicates from the event id, and gaps if the application numbers the aggregate's events consecutively"
       - "a contract whose sequence is required rejects an append without one"
     explicitNonGuarantees:
-      - "order across aggregates or topics"
+      - "order across aggregates or topics, or for an unordered contract"
+      - "commit order for an adopted table or a contract whose aggregate-lock is off, unless every writer first locks the aggregate's row"
+      - "order by the application's sequences, or that they are consecutive"
+      - "the original order for an event that an operator repairs or republishes"
       - "gap detection with the default sequence, which is the event's position in the outbox"
       - "that the default sequence is unique or increasing across a restore or failover that loses commits"
-      - "that the application's sequences are consecutive"
     requiredScenarios:
       - "app-bootstrap/tests/it/relay/append_rules.rs::rejects_appends_without_a_sequence_or_schema_hash_once_published"
       - "application-core/conformance/tests/it/simulation.rs::nothing_is_lost_invented_stuck_or_out_of_order"
       - "app-bootstrap/tests/it/relay/scale.rs::batches_a_busy_aggregate_like_many_and_serves_other_partitions"
+      - "app-bootstrap/tests/it/relay/commit_order.rs::writers_that_append_before_they_update_on_kafka"
+      - "app-bootstrap/tests/it/relay/commit_order.rs::writers_that_only_insert_child_rows_on_the_log"
+      - "app-bootstrap/tests/it/relay/append_rules.rs::a_published_setting_turns_the_aggregates_lock_off_and_on"
+      - "app-bootstrap/tests/it/relay/serve.rs::a_failed_event_is_reported_and_blocks_only_its_aggregate"
     runbookIds: ["TROUBLE", "DESTINATION_CHANGED"]
     owner: "application-core"
 
@@ -303,12 +329,15 @@ cards:
 
   - <<: *card
     cardId: "authenticated-internal-web-disposition.v1"
+    cardVersion: 2
     scenarioVersion: 2
     operatorControlProfile: "authenticated internal HTTP"
     guarantees:
-      - "every operator action needs an authenticated principal with permission for the destination and tenant"
+      - "every operator action over HTTP needs an authenticated principal with permission for the destination and tenant"
       - "an action is applied once per idempotency key and is audited"
-    explicitNonGuarantees: ["TLS: a proxy on the same host must terminate it"]
+    explicitNonGuarantees:
+      - "TLS: a proxy on the same host must terminate it"
+      - "a check of permissions when the CLI connects to the database: that user's credentials allow every action"
     requiredScenarios:
       - "app-bootstrap/tests/it/operator/actions.rs::diagnoses_and_resolves_oversized_events"
       - "app-bootstrap/tests/it/operator/tokens.rs::accepts_only_valid_jwts_and_audits_their_subject"
@@ -319,14 +348,19 @@ cards:
 
   - <<: *card
     cardId: "messaging-inbox-consume.v1"
-    scenarioVersion: 2
+    cardVersion: 2
+    scenarioVersion: 3
     semanticContractIds: ["messaging-inbox-consume.v1"]
     automaticPublicationAge: null
     guarantees:
-      - "at-least-once delivery to the handler, in order for each key"
-      - "a record that cannot be applied is held or dead-lettered, never dropped"
+      - "at-least-once delivery to a worker, a webhook or a Rust handler, in order for each key"
+      - "a record that cannot be applied is held or dead-lettered, and only an operator discards it"
+      - "an event whose contract has no running worker waits, and uses up no attempt"
     explicitNonGuarantees:
-      - "exactly-once effects outside the inbox transaction: an HTTP callback can be repeated"
+      - "exactly-once effects outside the inbox transaction: a webhook, or a handler outside a transaction, can run again"
+      - "that an attempt which has timed out has ended before its retry or its key's next event begins"
+      - "order between replayed and live events"
+      - "that a subscription validates payloads: a worker or a webhook gets another producer's record as it is"
     requiredScenarios:
       - "shared-contract/clients/consumer/tests/it/applying.rs::applies_once_in_order_before_committing_offsets"
       - "shared-contract/clients/consumer/tests/it/poison.rs::holds_a_poisoned_key_until_an_operator_acts"
@@ -334,22 +368,28 @@ cards:
       - "shared-contract/clients/consumer/tests/it/poison.rs::classifies_each_kind_of_poison_record"
       - "shared-contract/clients/consumer/tests/it/replaying.rs::reprocessing_needs_a_second_approver"
       - "app-bootstrap/tests/faults/chaos.rs::every_event_is_accounted_for_whatever_fails"
-    runbookIds: ["CONSUMER_WAITS", "RECORDS_HELD"]
+      - "app-bootstrap/tests/it/inbox/workers/mod.rs::a_failing_handler_holds_only_its_key_and_its_error_is_an_audited_read"
+      - "app-bootstrap/tests/it/inbox/workers/mod.rs::events_without_a_handler_wait_for_a_worker_that_has_one"
+      - "app-bootstrap/tests/it/inbox/workers/faults.rs::an_event_that_crashes_a_worker_with_many_slots_is_held_and_no_other"
+      - "application-core/conformance/tests/it/keyed/workers.rs::keeps_the_order_and_loses_nothing_through_restarts"
+    runbookIds: ["CONSUMER_WAITS", "RECORDS_HELD", "WORKER_MISSING"]
     owner: "application-core"
 
   - <<: *card
     cardId: "kafka-rdkafka-consumer.v1"
-    scenarioVersion: 3
+    cardVersion: 2
+    scenarioVersion: 4
     providerId: "rdkafka"
     providerVersion: "0.40"
     semanticContractIds: ["messaging-inbox-consume.v1"]
     automaticPublicationAge: null
     guarantees:
-      - "an offset is committed only after its record is processed or stored"
+      - "an offset is committed only after its record was applied, deduplicated, stored or dead-lettered"
       - "a rebalance neither loses nor reorders records"
       - "an out-of-range offset is reported, not reset"
     explicitNonGuarantees:
       - "recovery of records that the topic's retention has deleted"
+      - "that a rebalance waits for every attempt in flight: the partition's next owner can repeat one"
     requiredScenarios:
       - "shared-contract/clients/consumer/tests/it/applying.rs::applies_once_in_order_before_committing_offsets"
       - "shared-contract/clients/consumer/tests/it/membership.rs::a_cooperative_rebalance_loses_and_reorders_nothing"
@@ -358,24 +398,36 @@ cards:
       - "shared-contract/clients/consumer/tests/it/applying.rs::waits_for_an_unavailable_database"
       - "shared-contract/clients/consumer/tests/it/applying.rs::a_blocked_handler_holds_its_offset_but_not_a_rebalance"
       - "app-bootstrap/tests/production/principals.rs::relay_consumer_and_dead_letters_use_separate_principals"
+      - "app-bootstrap/tests/it/inbox/workers/mod.rs::another_teams_records_arrive_with_their_forwarded_headers"
+      - "app-bootstrap/tests/it/inbox/workers/faults.rs::a_failover_that_loses_effects_applies_their_events_again"
     runbookIds: ["CONSUMER_WAITS", "THROTTLED"]
     owner: "inbound-messaging-kafka"
 
   - <<: *card
     cardId: "postgresql-inbox.v1"
+    cardVersion: 2
+    scenarioVersion: 2
     providerId: "postgresql"
     providerVersion: "16, 17, 18"
     semanticContractIds: ["messaging-inbox-consume.v1"]
     automaticPublicationAge: null
     guarantees:
-      - "the inbox row and the handler's writes commit in one transaction"
-      - "a redelivered event is not applied again"
+      - "the inbox row commits in one transaction with the writes of a Rust handler, or of a worker's handler that runs in a transaction"
+      - "a worker's attempt cannot commit once it has timed out, or its event was skipped"
+      - "an event that has an inbox row is not applied again, unless two operators approve its reprocessing"
     explicitNonGuarantees:
       - "deduplication after the inbox's retention period"
+      - "atomicity for a webhook or a handler outside a transaction, whose inbox row is written after it has succeeded"
+      - "atomicity for a handler's writes through another connection"
     requiredScenarios:
       - "shared-contract/clients/consumer/tests/it/applying.rs::duplicates_have_no_effect"
       - "shared-contract/clients/consumer/tests/it/applying.rs::waits_for_an_unavailable_database"
       - "adapters/outbound/persistence-postgres/tests/it/inbox.rs::a_handler_that_ignores_an_error_commits_nothing"
+      - "app-bootstrap/tests/it/inbox/workers/mod.rs::a_handler_that_overruns_cannot_commit_and_is_finally_held"
+      - "app-bootstrap/tests/it/inbox/workers/requests.rs::a_handler_cannot_commit_an_event_that_was_skipped_meanwhile"
+      - "app-bootstrap/tests/it/inbox/workers/requests.rs::a_request_cannot_be_finished_after_its_transaction_was_rolled_back"
+      - "app-bootstrap/tests/it/inbox/workers/requests.rs::an_event_that_a_worker_applied_after_it_was_screened_is_not_offered_again"
+      - "app-bootstrap/tests/it/inbox/workers/faults.rs::a_failover_that_loses_effects_applies_their_events_again"
     evidenceTasks: ["cargo xtask test", "cargo xtask evidence", "cargo xtask matrix"]
     runbookIds: ["INBOX_KEEPS_ALL", "STORE_AWAY"]
     owner: "outbound-persistence-postgres"
@@ -524,16 +576,20 @@ cards:
 
   - <<: *card
     cardId: "schema-registry-pinned.v1"
+    cardVersion: 2
+    scenarioVersion: 2
     guarantees:
-      - "a subject is named after the topic, the record or both, and has one record type"
+      - "a subject is named after the topic, the record or both, unless its contract was created from an existing subject"
       - "only `contracts publish --register` writes to the registry, under the subject's own compatibility mode"
-      - "each contract version's schema id is pinned, so appends, delivery and relay readiness do not depend on the registry"
+      - "each contract version's schema id is pinned, so appends, delivery and relay readiness do not depend on the registry's availability"
+      - "the relay stalls a destination once it has seen that a subject's latest version has a rule that changes records, such as encryption"
       - "an event always has the same bytes, without generated code, and keeps its schema while a later version rolls out"
       - "production reaches the registry over TLS, and preflight checks the login and every pinned id"
       - "a subscription caches schemas by id, and waits during an outage instead of holding records"
     explicitNonGuarantees:
       - "that the subject has a compatibility mode which protects its consumers"
-      - "that consumers can read events whose schema was permanently deleted; only preflight notices that"
+      - "that no event bypasses a new rule: the relay checks once a minute, and not while it cannot read the registry"
+      - "that consumers can read events whose schema was permanently deleted; the relay keeps sending them"
       - "translation of schema ids: another cluster's or a replacement registry must keep them"
     requiredScenarios:
       - "app-bootstrap/tests/it/wire/registry/publishing.rs::a_confluent_consumer_of_version_1_reads_two_versions_of_each_format"
@@ -543,7 +599,8 @@ cards:
       - "app-bootstrap/tests/it/wire/registry/consuming.rs::a_dead_letter_keeps_its_bytes_and_can_be_replayed"
       - "adapters/outbound/schema-registry/src/tests.rs::golden_bytes_never_change"
       - "adapters/outbound/schema-registry/src/tests.rs::refuses_huge_lengths_and_deep_nesting"
-    runbookIds: ["CONSUMER_WAITS", "INVALID_CONTRACT", "INVALID_PAYLOAD"]
+      - "app-bootstrap/tests/it/wire/registry/rules.rs::an_encryption_rule_stalls_its_destination_until_it_is_disabled"
+    runbookIds: ["CONSUMER_WAITS", "INVALID_CONTRACT", "INVALID_PAYLOAD", "REGISTRY_RULE"]
     owner: "outbound-schema-registry"
 
   - <<: *card

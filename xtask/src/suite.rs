@@ -396,14 +396,14 @@ fn clients() -> Result<Vec<Step>> {
 
 const EXTENDED_BLOCK: &str = "<!-- extended -->";
 
-/// Pages with a line `<!-- run -->`: their `sh` blocks run as one script, in a new folder, with
-/// `countersign` on the path and `$COUNTERSIGN_SOURCE` for this workspace.
+/// The README and the guides with a line `<!-- run -->`: their `sh` blocks run as one script, in a
+/// new folder, with `countersign` on the path and `$COUNTERSIGN_SOURCE` for this workspace.
 ///
 /// CI leaves out a block that follows a line `<!-- extended -->`.
 /// The extended tier runs those pages whole, and only it runs a page without `<!-- run -->`.
 fn pages(tier: Tier) -> Result<Vec<Step>> {
     let mut steps = Vec::new();
-    for page in entries("docs/guides")? {
+    for page in [root().join("README.md")].into_iter().chain(entries("docs/guides")?) {
         let text = match page.extension() {
             Some(extension) if extension == "md" => std::fs::read_to_string(&page)?,
             _ => continue,
@@ -430,12 +430,21 @@ fn pages(tier: Tier) -> Result<Vec<Step>> {
 }
 
 /// The contents of a page's `sh` code blocks. A line `<!-- until: CONDITION -->` waits for a shell
-/// condition, where the page tells its reader what to expect.
+/// condition, where the page tells its reader what to expect. After a line `<!-- file: NAME -->`,
+/// the next block, in any language, is appended to that file.
 fn blocks(page: &str, tier: Tier) -> String {
     let mut inside = false;
     let mut skip_next = false;
     let mut script = String::new();
-    for line in page.lines() {
+    let mut lines = page.lines();
+    while let Some(line) = lines.next() {
+        if let Some(file) = directive(line, "file") {
+            let block = lines.by_ref().skip_while(|line| !line.starts_with("```")).skip(1);
+            let text: Vec<_> = block.take_while(|line| *line != "```").collect();
+            script.extend(["cat >> ", file, " <<'BLOCK'\n", &text.join("\n"), "\nBLOCK\n"]);
+            continue;
+        }
+
         match line {
             EXTENDED_BLOCK => skip_next = tier != Tier::Extended,
             "```sh" => inside = !std::mem::take(&mut skip_next),
@@ -449,8 +458,13 @@ fn blocks(page: &str, tier: Tier) -> String {
 
 /// The command for a line `<!-- until: CONDITION -->`.
 fn wait(line: &str) -> Option<String> {
-    let condition = line.strip_prefix("<!-- until: ")?.strip_suffix(" -->")?;
+    let condition = directive(line, "until")?;
     Some(format!("eventually '{}'\n", condition.replace('\'', r"'\''")))
+}
+
+/// The value in a line `<!-- NAME: VALUE -->`.
+fn directive<'l>(line: &'l str, name: &str) -> Option<&'l str> {
+    line.strip_prefix("<!-- ")?.strip_prefix(name)?.strip_prefix(": ")?.strip_suffix(" -->")
 }
 
 /// The sorted entries of a folder; none when it does not exist.
@@ -477,6 +491,12 @@ mod tests {
         let page = format!("{EXTENDED_BLOCK}\n{page}");
         assert_eq!(blocks(&page, Tier::Ci), "pwd\n");
         assert_eq!(blocks(&page, Tier::Extended), "cd x\nls\npwd\n");
+    }
+
+    #[test]
+    fn a_block_after_a_file_name_is_appended_to_that_file() {
+        let page = "<!-- file: a.py -->\n\n```python\nx = '$y'\n\nz\n```\n```sh\nls\n```\n";
+        assert_eq!(blocks(page, Tier::Ci), "cat >> a.py <<'BLOCK'\nx = '$y'\n\nz\nBLOCK\nls\n");
     }
 
     #[test]

@@ -70,7 +70,16 @@ func detail(err error) string {
 	return err.Error()
 }
 
-// errorField returns a field of a server error. pgx and lib/pq agree on its name, but have no method for it.
+// constraint returns the name of the constraint that a server error reports, or "".
+func constraint(err error) string {
+	if name, ok := errorField(err, 'n', "ConstraintName"); ok {
+		return name
+	}
+	name, _ := errorField(err, 'n', "Constraint") // lib/pq's name
+	return name
+}
+
+// errorField returns a field of a server error, by its name in pgx and lib/pq, which have no method for it.
 func errorField(err error, code byte, name string) (string, bool) {
 	if fields, ok := asError[fieldError](err); ok {
 		return orZero(func() string { return fields.Field(code) }), true

@@ -67,7 +67,7 @@ func (i Inbox) receive(ctx context.Context, tx transaction, event Event) (bool, 
 	case "CS001":
 		// A wrong consumer name or retention fails every event, so it must not look like a poison message.
 		problem := detail(err)
-		if strings.Contains(problem, "consumer:") || strings.Contains(problem, "retention:") {
+		if constraint(err) != "event_identity" {
 			return false, ownErrorf("invalid inbox settings: %s", problem)
 		}
 		return false, ownErrorf("%w: %s", ErrMalformedEvent, problem)

@@ -158,6 +158,37 @@ func TestFrameworks(t *testing.T) {
 	}
 }
 
+func TestInboxClassifiesARejectionWhateverItsWording(t *testing.T) {
+	d, _ := withContract(t)
+	// Only the finding about an event now mentions a setting.
+	must(d.Exec(`DO $do$ BEGIN EXECUTE replace(replace(pg_get_functiondef('countersign.receive_in_transaction'::regproc),
+		'retention: must', 'the period must'), 'event_id: must', 'consumer: its event id must'); END $do$`))
+	t.Setenv("PGSSLMODE", "prefer")
+
+	for name, db := range map[string]*sql.DB{
+		"pgx":      must(sql.Open("pgx", d.url)),
+		"pq":       must(sql.Open("postgres", d.url)),
+		"pgdriver": openPgdriver(t, d.url),
+	} {
+		defer db.Close()
+		reject := func(inbox countersign.Inbox, event countersign.Event) error {
+			tx := must(db.Begin())
+			defer tx.Rollback()
+			_, err := inbox.ReceiveSQL(ctx, tx, event)
+			return err
+		}
+
+		err := reject(countersign.Inbox{Consumer: "billing", Retention: 24 * time.Hour}, received)
+		if errors.Is(err, countersign.ErrInbox) || !strings.Contains(err.Error(), "the period must") {
+			t.Errorf("%s, short retention: %v", name, err)
+		}
+		err = reject(inbox, countersign.Event{})
+		if !errors.Is(err, countersign.ErrMalformedEvent) || !strings.Contains(err.Error(), "consumer: its event id") {
+			t.Errorf("%s, empty id: %v", name, err)
+		}
+	}
+}
+
 // doomed writes a row and ignores the error of fail, which it returns. The commit must fail and leave nothing.
 func doomed(t *testing.T, f framework, d database, fail body) (ignored error) {
 	t.Helper()

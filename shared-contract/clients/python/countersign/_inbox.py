@@ -17,7 +17,7 @@ from ._handler_check import Contracts, HandlerCheck
 from ._handlers import AsyncHandler, AsyncHandlers, Handler, Handlers
 from ._invocation import Invoker
 from ._record_metadata import HttpHeaders
-from ._transactions import AsyncHandle, Handle, detail, run, run_async, sqlstate, to_boolean
+from ._transactions import AsyncHandle, Handle, constraint, detail, run, run_async, sqlstate, to_boolean
 from ._webhook import WebhookResponse, failure_response, refusal, success_response
 from ._worker import Worker
 
@@ -218,8 +218,8 @@ def _translate(error: BaseException, event: Event) -> Exception | None:
     match sqlstate(error):
         case "CS001":
             # A wrong consumer name or retention fails every event, so it must not look like a poison message.
-            misconfigured = "consumer:" in detail(error) or "retention:" in detail(error)
-            return (ValueError if misconfigured else MalformedEvent)(f"cannot record the event: {detail(error)}")
+            is_malformed = constraint(error) == "event_identity"
+            return (MalformedEvent if is_malformed else ValueError)(f"cannot record the event: {detail(error)}")
 
         case "CS020":
             return IdentityCollision(

@@ -113,6 +113,11 @@ def detail(error: BaseException) -> str:
     return getattr(diagnostics, "message_detail", None) or getattr(diagnostics, "detail", None) or ""
 
 
+def constraint(error: BaseException) -> str | None:
+    """The name of the constraint that a database error reports."""
+    return getattr(_diagnostics(error), "constraint_name", None)
+
+
 def server_hint(error: BaseException) -> str | None:
     """The HINT field of a database error."""
     diagnostics = _diagnostics(error)

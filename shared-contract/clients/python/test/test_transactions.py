@@ -26,6 +26,10 @@ Query = Callable[..., list[Any]]
 BLOCKED = "SELECT pid FROM pg_stat_activity WHERE datname = current_database() AND wait_event_type = 'Lock'"
 pytestmark = pytest.mark.filterwarnings("error::countersign.TransactionWarning")
 EVENT = Event("e-1", b"\x00\xff{}")
+# Until its transaction ends, only the finding about an event mentions a setting.
+REWORD_FINDINGS = """DO $do$ BEGIN EXECUTE replace(replace(
+    pg_get_functiondef('countersign.receive_in_transaction'::regproc),
+    'retention: must', 'the period must'), 'event_id: must', 'consumer: its event id must'); END $do$"""
 
 
 class Abandon(Exception):
@@ -236,6 +240,18 @@ def test_inbox_reports_its_settings_apart_from_bad_events(framework: Any) -> Non
             handle.execute("SET LOCAL ROLE countersign_consumer")
             inbox.receive(handle, EVENT)
         assert error.type is ValueError
+
+
+@pytest.mark.parametrize("name", ["psycopg"])
+def test_inbox_classifies_a_rejection_whatever_its_wording(framework: Any) -> None:
+    for inbox, event, expected, finding in [
+        (Inbox("billing", retention=timedelta(days=30)), EVENT, ValueError, "the period must"),
+        (Inbox("billing"), replace(EVENT, id=""), MalformedEvent, "consumer: its event id"),
+    ]:
+        with pytest.raises(Exception, match=finding) as error, framework.transaction() as handle:
+            handle.execute(REWORD_FINDINGS)
+            inbox.receive(handle, event)
+        assert error.type is expected
 
 
 @pytest.mark.parametrize("name", [name for name in FRAMEWORKS if name.startswith("sqlalchemy")])

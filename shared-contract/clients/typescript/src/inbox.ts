@@ -220,7 +220,7 @@ export class Inbox {
     try {
       return toBoolean(await invoke(transaction, RECEIVE, values));
     } catch (error) {
-      const { code, detail } = diagnostics(error);
+      const { code, detail, constraint } = diagnostics(error);
       const subject = `event ${JSON.stringify(event.id)}`;
 
       switch (code) {
@@ -230,7 +230,7 @@ export class Inbox {
           }
           const problem = storable ? detail : "its id or tenant id contains NUL or an unpaired surrogate";
           // A wrong consumer name or retention fails every event, so it must not look like a poison message.
-          throw new (/^(consumer|retention):/m.test(problem) ? RangeError : MalformedEvent)(`cannot record the event: ${problem}`);
+          throw new (constraint === "event_identity" ? MalformedEvent : RangeError)(`cannot record the event: ${problem}`);
         }
         case "CS020":
           throw new IdentityCollision(`${subject} was already received with different content: check its producer`);

@@ -312,19 +312,25 @@ interface DatabaseError {
   message?: string;
   detail?: string;
   hint?: string;
+  constraint?: string;
+  /** The name that postgres.js gives to `constraint`. */
+  constraint_name?: string;
   severity?: string;
   cause?: DatabaseError;
   original?: DatabaseError;
   meta?: DatabaseError & { driverAdapterError?: DatabaseError };
 }
 
-export function diagnostics(error: unknown): { code?: string; message?: string; severity?: string; detail: string; hint?: string } {
+type Diagnostics = Pick<DatabaseError, "code" | "message" | "severity" | "hint" | "constraint"> & { detail: string };
+
+export function diagnostics(error: unknown): Diagnostics {
   const outer = error as DatabaseError | undefined;
   for (const inner of [outer, outer?.cause, outer?.cause?.cause, outer?.original, outer?.meta?.driverAdapterError?.cause, outer?.meta]) {
     const code = inner?.originalCode ?? inner?.code;
     // Prisma's P2010 and Node's EPIPE also have five characters.
     if (typeof code === "string" && /^(\d\w|CS|F0|HV|P0|XX)\w{3}$/.test(code)) {
-      return { code, message: inner?.message, severity: inner?.severity, detail: inner?.detail ?? "", hint: inner?.hint };
+      const constraint = inner?.constraint ?? inner?.constraint_name;
+      return { code, message: inner?.message, severity: inner?.severity, detail: inner?.detail ?? "", hint: inner?.hint, constraint };
     }
   }
   return { detail: "" };

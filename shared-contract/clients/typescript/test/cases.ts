@@ -15,6 +15,10 @@ export const outbox = new Outbox(CONTRACTS);
 export const inbox = new Inbox("billing");
 export const received = { id: "e-1", content: Buffer.from([0, 255, 1]), tenantId: "acme", writtenAt: new Date() };
 
+/** Until its transaction ends, only the finding about an event mentions a setting. */
+const REWORD_FINDINGS = `DO $do$ BEGIN EXECUTE replace(replace(pg_get_functiondef('countersign.receive_in_transaction'::regproc),
+  'retention: must', 'the period must'), 'event_id: must', 'consumer: its event id must'); END $do$`;
+
 export const append = (handle: unknown, id: string, total: unknown = 1, options: Options = {}): Promise<string> =>
   outbox.append(handle as Handle, "shop.order.placed", id, null, { total, customer: "hunter2?" }, { version: 2, ...options });
 
@@ -270,6 +274,16 @@ export function testFramework(name: string, connect: (url: string) => Framework)
       await assert.rejects(receive({}, new Inbox("billing", { retentionDays: 1 })), /RangeError: .*at least 31 days/);
       await column("UPDATE countersign.inbox_receipt SET received_at = now() - interval '61 days'; SELECT countersign.purge_receipts('billing')");
       await assert.rejects(receive({ writtenAt: new Date(Date.now() - 62 * 86_400_000) }), TooOld);
+    });
+
+    test("inbox classifies a rejection whatever its wording", async () => {
+      const receive = (into: Inbox, id: string): Promise<unknown> => transaction(async ({ handle, execute }) => {
+        await execute(REWORD_FINDINGS);
+        await into.receive(handle, { ...received, id });
+      });
+
+      await assert.rejects(receive(new Inbox("billing", { retentionDays: 1 }), "e-1"), /RangeError: .*the period must/);
+      await assert.rejects(receive(inbox, ""), (error) => error instanceof MalformedEvent && error.message.includes("consumer: its event id"));
     });
 
     testHandlers(name, framework, connect, { url, column });

@@ -416,8 +416,8 @@ public final class Inbox {
                 case Outbox.REFUSED -> {
                     String problem = "cannot record the event: " + error.getServerErrorMessage().getDetail();
                     // A wrong consumer name or retention fails every event, so it must not look like a poison message.
-                    throw problem.contains("consumer:") || problem.contains("retention:")
-                            ? new IllegalArgumentException(problem) : new InboxException.MalformedEvent(problem);
+                    throw "event_identity".equals(error.getServerErrorMessage().getConstraint())
+                            ? new InboxException.MalformedEvent(problem) : new IllegalArgumentException(problem);
                 }
                 default -> throw error;
             }

@@ -333,6 +333,27 @@ class FrameworksTest {
         framework.transaction(transaction -> assertTrue(transaction.receive(INBOX, old.withoutTimestamp())));
     }
 
+    @Test
+    void inboxClassifiesARejectionWhateverItsWording() throws Exception {
+        var settings = assertThrows(IllegalArgumentException.class,
+                () -> receiveWithRewordedFindings(new Inbox("billing", Duration.ofDays(30)), EVENT));
+        var event = assertThrows(InboxException.MalformedEvent.class,
+                () -> receiveWithRewordedFindings(INBOX, new Event("e".repeat(513), new byte[0])));
+
+        assertTrue(settings.getMessage().contains("the period must"), settings.getMessage());
+        assertTrue(event.getMessage().contains("consumer: its event id"), event.getMessage());
+    }
+
+    /** In this transaction, only the finding about an event mentions a setting. The pool rolls it back. */
+    private static void receiveWithRewordedFindings(Inbox inbox, Event event) throws SQLException {
+        try (Connection connection = manualPool.getConnection()) {
+            connection.createStatement().execute("""
+                    DO $do$ BEGIN EXECUTE replace(replace(pg_get_functiondef('countersign.receive_in_transaction'::regproc),
+                        'retention: must', 'the period must'), 'event_id: must', 'consumer: its event id must'); END $do$""");
+            inbox.receive(connection, event);
+        }
+    }
+
     @ParameterizedTest
     @MethodSource("spring")
     void rejectsAnotherDataSource(Framework framework) throws Exception {

@@ -37,6 +37,7 @@ type worker[Tx any] struct {
 	handlers Handlers[Tx]
 	handler  func(context.Context, Tx, Event) error
 	lender   lender[Tx]
+	listener *listener
 	stop     stopStages
 	waiting  chan slot[Tx]
 	// The most requests at once, and the number of further ones that this allows.
@@ -44,6 +45,8 @@ type worker[Tx any] struct {
 	room        atomic.Int64
 	// The number of slots that have a request.
 	busy atomic.Int64
+	// The last claim left no offer, and the listener will report the next.
+	isDrained atomic.Bool
 	// The number of requests that were given back since a handler last started.
 	givenBack atomic.Int64
 
@@ -61,8 +64,6 @@ type worker[Tx any] struct {
 	// The last two are zero unless the schema was missing.
 	activeAt, checkAt, schemaDeadline, publishedBy time.Time
 	hasChecked                                     bool
-	// The driver or a pooler rules notifications out.
-	mustPoll bool
 }
 
 // slot has a connection, or the reason for having none. Without either, it is closed.
@@ -86,13 +87,16 @@ func runWorker[Tx any](
 
 	concurrency := cmp.Or(options.Concurrency, defaultConcurrency)
 	contracts := cmp.Or(strings.Join(handlers.contracts(), ","), "*")
+	spares, _ := pool.(sparing)
+	listener := &listener{pool: spares, woken: make(chan struct{}, 1)}
 	w := &worker[Tx]{
 		inbox:       inbox,
 		arguments:   fmt.Sprintf("%s, string_to_array(%s, ',')", literal(inbox.Consumer), literal(contracts)),
 		id:          "NULL",
 		handlers:    handlers,
 		handler:     handler,
-		lender:      lender[Tx]{pool: pool},
+		lender:      lender[Tx]{pool: pool, makeRoom: listener.yield},
+		listener:    listener,
 		waiting:     make(chan slot[Tx], min(concurrency, cmp.Or(connections, concurrency))),
 		recording:   make(chan struct{}, mostRecordingCalls),
 		freed:       make(chan struct{}, 1),
@@ -123,6 +127,7 @@ func (w *worker[Tx]) run(ctx context.Context, stopTimeout time.Duration) error {
 			(<-w.waiting).loan.release()
 		}
 		w.outside.Wait()
+		w.listener.running.Wait()
 		return nil, nil
 	}, nil)
 	return err
@@ -134,16 +139,21 @@ func (w *worker[Tx]) poll(ctx context.Context) error {
 	for ctx.Err() == nil {
 		// Another slot is opened only if none is about to ask for a request.
 		var poll <-chan time.Time
-		var freed <-chan struct{}
+		var freed, woken <-chan struct{}
 		if w.room.Load() == 0 {
 			freed = w.freed
 		} else if w.open == int(w.busy.Load()) && w.open < cap(w.waiting) {
 			poll = time.After(pause)
+			if w.backoff == 0 {
+				woken = w.listener.woken
+			}
 		}
 
 		select {
 		case <-ctx.Done():
 		case <-freed:
+		case <-woken:
+			pause = 0
 		case <-poll:
 			w.open++
 			go w.enqueue(ctx)
@@ -154,6 +164,7 @@ func (w *worker[Tx]) poll(ctx context.Context) error {
 			}
 
 			isDue, err := w.fill(ctx, first)
+			w.isDrained.Store(!isDue && w.listener.isListening())
 			if pause, err = w.pauseAfter(ctx, isDue, err); err != nil {
 				return err
 			}
@@ -169,7 +180,7 @@ func (w *worker[Tx]) enqueue(ctx context.Context) {
 }
 
 // fill claims requests for the first slot and for the others that wait. It reports whether the next claim is due at
-// once: each slot got a request, or the worker has waited for an offer.
+// once, because this one got all that it asked for.
 func (w *worker[Tx]) fill(ctx context.Context, first slot[Tx]) (bool, error) {
 	if first.err != nil {
 		w.open--
@@ -185,11 +196,16 @@ func (w *worker[Tx]) fill(ctx context.Context, first slot[Tx]) (bool, error) {
 		}
 	}
 
-	requests, err := w.claim(ctx, first.loan, min(len(loans), int(w.room.Load())))
-	hasWaited := false
-	if err == nil && len(requests) == 0 && w.mayWait() {
-		requests, err = w.claimOrWait(ctx, first.loan)
-		hasWaited = !w.mustPoll
+	most := min(len(loans), int(w.room.Load()))
+	requests, err := w.claim(ctx, first.loan, most)
+	isDue := len(requests) == most
+	if err == nil && len(requests) == 0 && most > 0 && w.unverified == nil && w.listener.mayStart() {
+		var isListening bool
+		if requests, isListening, err = w.claimOrListen(ctx, first.loan); isListening {
+			loans = loans[1:]
+			w.open--
+		}
+		isDue = len(requests) > 0
 	}
 
 	for index, request := range requests {
@@ -203,7 +219,10 @@ func (w *worker[Tx]) fill(ctx context.Context, first slot[Tx]) (bool, error) {
 		unused.release()
 		w.open--
 	}
-	return hasWaited || len(requests) == len(loans), err
+	if len(requests) > 0 {
+		w.listener.yield()
+	}
+	return isDue, err
 }
 
 // serve takes a slot's request to its outcome.
@@ -212,7 +231,11 @@ func (w *worker[Tx]) serve(ctx context.Context, loan *loan[Tx], request request)
 	w.busy.Add(-1)
 	if !isOutside {
 		w.room.Add(1)
-		w.enqueue(ctx)
+		if w.isDrained.Load() {
+			w.waiting <- slot[Tx]{}
+		} else {
+			w.enqueue(ctx)
+		}
 		return
 	}
 
@@ -230,6 +253,12 @@ func (w *worker[Tx]) serve(ctx context.Context, loan *loan[Tx], request request)
 func (w *worker[Tx]) claim(ctx context.Context, loan *loan[Tx], most int) ([]request, error) {
 	if err := w.check(ctx, loan); err != nil || w.unverified != nil || ctx.Err() != nil {
 		return nil, err
+	}
+
+	// This claim finds the offers that have been notified so far.
+	select {
+	case <-w.listener.woken:
+	default:
 	}
 
 	rows, err := loan.query(ctx, fmt.Sprintf("SELECT token::text, ceil(seconds * 1000)::bigint::text, %s FROM %s(%s, %d, '{}', %s)",
@@ -273,6 +302,9 @@ func (w *worker[Tx]) pauseAfter(ctx context.Context, isDue bool, err error) (tim
 		w.backoff, w.schemaDeadline = 0, time.Time{}
 		if isDue {
 			return 0, nil
+		}
+		if w.isDrained.Load() {
+			return longestWait, nil
 		}
 		return min(max(time.Since(w.activeAt)/4, time.Millisecond), 100*time.Millisecond), nil
 	}

@@ -20,6 +20,8 @@ var errOverdue = errors.New("the database or the pool did not answer in time")
 // lender gives every call to a pool and its connections a deadline, which holds whatever the driver does.
 type lender[Tx any] struct {
 	pool workerPool[Tx]
+	// It frees the worker's listening connection if the pool has no other.
+	makeRoom func()
 	// When a call last exceeded callLimit.
 	overdueAt atomic.Pointer[time.Time]
 }
@@ -50,6 +52,7 @@ func (l *lender[Tx]) borrow(ctx context.Context) (*loan[Tx], error) {
 	ctx, done := l.limited(ctx)
 	defer done()
 
+	l.makeRoom()
 	conn, err := await(ctx, func() (workerConn[Tx], error) { return l.pool.acquire(ctx) },
 		func(late workerConn[Tx]) { l.end(late.release) })
 	if err != nil {

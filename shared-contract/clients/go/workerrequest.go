@@ -181,6 +181,9 @@ func (w *worker[Tx]) failure(request request, event Event, err error) string {
 
 // report tries the request's own connection first, because the pool may have no other.
 func (w *worker[Tx]) report(loan *loan[Tx], statement string) {
+	// The statement may offer the request again, which sends no notification.
+	defer w.listener.wake()
+
 	ctx := w.stop.last
 	if _, err := loan.query(ctx, statement); err == nil {
 		return

@@ -2,15 +2,16 @@ package countersign
 
 import (
 	"context"
-	"errors"
 	"fmt"
 	"reflect"
+	"sync"
+	"sync/atomic"
 	"time"
 
 	"github.com/jackc/pgx/v5"
 )
 
-// A notification is only a hint, so an idle worker also claims this often.
+// A notification is only a hint, so a listening worker also claims this often.
 const longestWait = time.Second
 
 // notifiable is a workerConn whose driver may be able to wait for a notification.
@@ -49,57 +50,98 @@ func (p sqlWorkerPool) hasSpare() bool {
 	return stats.MaxOpenConnections == 0 || stats.InUse < stats.MaxOpenConnections
 }
 
-// mayWait reports whether the only open slot may keep its connection until the next offer. It never keeps the last one
-// of a pool, which the application or another worker may share.
-func (w *worker[Tx]) mayWait() bool {
-	isIdle := w.open == 1 && w.room.Load() == w.concurrency && w.unverified == nil
-	pool, ok := w.lender.pool.(sparing)
-	return isIdle && !w.mustPoll && ok && pool.hasSpare()
+// listener keeps a connection on which it waits for notifications, until a second passes without one. It never keeps the
+// last one of a pool, which a handler, the application or another worker may need.
+type listener struct {
+	// Nil if the pool does not tell.
+	pool sparing
+	// It gets a value after a notification, and when the listening ends.
+	woken chan struct{}
+	// Nil unless it is listening.
+	stop    atomic.Pointer[context.CancelFunc]
+	running sync.WaitGroup
+	// The driver or a pooler rules notifications out.
+	mustPoll bool
 }
 
-// claimOrWait claims a request, or else waits until one may have been offered. It returns at once, and is not called
-// again, if the driver or a pooler rules notifications out.
-func (w *worker[Tx]) claimOrWait(ctx context.Context, loan *loan[Tx]) ([]request, error) {
+func (l *listener) isListening() bool { return l.stop.Load() != nil }
+
+func (l *listener) mayStart() bool {
+	return !l.mustPoll && !l.isListening() && l.pool != nil && l.pool.hasSpare()
+}
+
+// yield gives the connection back if the pool has no other.
+func (l *listener) yield() {
+	if stop := l.stop.Load(); stop != nil && !l.pool.hasSpare() {
+		(*stop)()
+	}
+}
+
+func (l *listener) wake() {
+	select {
+	case l.woken <- struct{}{}:
+	default:
+	}
+}
+
+// claimOrListen listens, and claims once more because an offer may precede that. If there is none, the listener takes
+// the loan over, and the second result is true.
+func (w *worker[Tx]) claimOrListen(ctx context.Context, loan *loan[Tx]) ([]request, bool, error) {
 	conn, ok := loan.conn.(notifiable)
 	var backend uint32
 	if ok {
 		_ = conn.withPgx(func(own *pgx.Conn) error { backend = own.PgConn().PID(); return nil })
 	}
 	if backend == 0 {
-		w.mustPoll = true
-		return nil, nil
+		w.listener.mustPoll = true
+		return nil, false, nil
 	}
 
 	channel, err := loan.value(ctx, fmt.Sprintf("SELECT countersign.listen_for_requests(%s, %d)", literal(w.inbox.Consumer), backend))
 	if channel == "" {
-		w.mustPoll = err == nil
-		return nil, err
+		w.listener.mustPoll = err == nil
+		return nil, false, err
 	}
 
-	requests, err := w.claim(ctx, loan, 1)
-	if err == nil && len(requests) == 0 {
-		_, err = loan.use(ctx, func(workerConn[Tx]) (any, error) {
-			return nil, conn.withPgx(func(own *pgx.Conn) error { return awaitNotification(ctx, own) })
+	unlisten := func() {
+		if _, err := loan.query(ctx, "UNLISTEN "+channel); err != nil {
+			loan.discard()
+		} else {
+			_ = conn.withPgx(dropNotifications)
+		}
+	}
+	if requests, err := w.claim(ctx, loan, 1); err != nil || len(requests) > 0 {
+		unlisten()
+		return requests, false, err
+	}
+
+	listening, stop := context.WithCancel(ctx)
+	w.listener.stop.Store(&stop)
+	w.listener.running.Go(func() {
+		defer stop()
+		_, _ = loan.use(ctx, func(workerConn[Tx]) (any, error) {
+			return nil, conn.withPgx(func(own *pgx.Conn) error { w.listener.await(listening, own); return nil })
 		})
-	}
 
-	if _, failed := loan.query(ctx, "UNLISTEN "+channel); failed != nil {
-		loan.discard()
-	} else {
-		_ = conn.withPgx(dropNotifications)
-	}
-	return requests, err
+		unlisten()
+		loan.release()
+		w.listener.stop.Store(nil)
+		w.listener.wake()
+	})
+	return nil, true, nil
 }
 
-// awaitNotification returns no error if none arrives in time.
-func awaitNotification(ctx context.Context, conn *pgx.Conn) error {
-	ctx, cancel := context.WithTimeout(ctx, longestWait)
-	defer cancel()
-
-	if _, err := conn.WaitForNotification(ctx); !errors.Is(ctx.Err(), context.DeadlineExceeded) {
-		return err
+// await passes notifications on until there is a pause. The next statement then shows whether the connection is alive.
+func (l *listener) await(ctx context.Context, conn *pgx.Conn) {
+	for {
+		limited, cancel := context.WithTimeout(ctx, longestWait)
+		_, err := conn.WaitForNotification(limited)
+		cancel()
+		if err != nil {
+			return
+		}
+		l.wake()
 	}
-	return nil
 }
 
 // dropNotifications empties pgx's buffer, which the connection's next user would otherwise read.

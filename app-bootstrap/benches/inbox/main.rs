@@ -1,7 +1,7 @@
 //! Webhook delivery through `countersign serve`, to a receiver that takes 200 ms, from a topic of
 //! three partitions. `cargo xtask bench inbox` runs it together with the benchmark of Rust
 //! handlers. `--https`, `--brokers` or `--workers` runs only the cases of that module.
-//! `--workers --live` leaves out the backlogs.
+//! `--workers --live` leaves out the backlogs, and `--turns N` replaces the three turns.
 #![forbid(unsafe_code)]
 #![expect(clippy::unwrap_used, reason = "a benchmark that cannot continue ends here")]
 
@@ -46,6 +46,8 @@ async fn main() {
     // `--quick` only checks that the benchmark works. `--peers` also measures the job queues River
     // and pg-boss.
     let (turns, https_events) = if quick { (1, 5) } else { (3, 500) };
+    let chosen = std::env::args().skip_while(|argument| argument != "--turns").nth(1);
+    let turns = chosen.map_or(turns, |number| number.parse().expect("--turns needs a number"));
     let (backlog, latency_samples) = if quick { (5_000, 100) } else { (30_000, 1_500) };
     let size = brokers::Size { turns, backlog, latency_samples };
     let mut report = Report::default();

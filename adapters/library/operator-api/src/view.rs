@@ -277,6 +277,7 @@ pub struct HistoryEntry {
 
 impl From<Attempt> for HistoryEntry {
     fn from(attempt: Attempt) -> Self {
+        let may_blame_another = attempt.end.may_blame_another_event();
         let what = match attempt.end {
             AttemptEnd::Unknown => "sent; no result recorded yet".to_owned(),
             AttemptEnd::Acknowledged { offset, late } => {
@@ -286,9 +287,7 @@ impl From<Attempt> for HistoryEntry {
                     if late { ", but too late to be recorded, so it was sent again" } else { "" };
                 format!("sent; acknowledged by the broker{at_offset}{late}")
             }
-            AttemptEnd::NotAcknowledged { failure: Some(failure), others: others @ 1.. }
-                if failure.class.is_of_a_record() =>
-            {
+            AttemptEnd::NotAcknowledged { failure: Some(failure), others } if may_blame_another => {
                 let together = others + 1;
                 format!(
                     "sent; the broker rejected one of {together} events in the batch: {failure}"

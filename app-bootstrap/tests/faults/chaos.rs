@@ -32,8 +32,7 @@ const TIMEOUT: Duration = Duration::from_mins(10);
 /// or a pause.
 pub(crate) const UNSENT: &str = "SELECT (SELECT count(*) FROM countersign.outbox_waiting)
                            + (SELECT count(*) FROM countersign.outbox_parked)";
-/// Counts the lanes that the relay with process id `$1` owns. A lane is the part of the outbox that
-/// goes to one partition.
+/// Counts the lanes that the relay with process id `$1` owns.
 const LANES_OF: &str = "SELECT count(*) FROM countersign.outbox_lane l
                           JOIN countersign.outbox_worker w ON w.token = l.owner WHERE w.worker LIKE '%:' || $1";
 /// Counts the audited operator actions. `use_profile` is `serve` recording its own settings.

@@ -1,6 +1,5 @@
 //! Reports a background job, or a lane with pending events, as stalled when it has not succeeded
-//! recently. A lane is the part of the outbox that goes to one partition, and a finding is a
-//! condition that is reported to operators.
+//! recently. A finding is a condition that is reported to operators.
 //!
 //! Invariant: these findings never affect readiness.
 //! Time during an outage that is already reported does not count.

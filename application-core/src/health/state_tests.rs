@@ -1,10 +1,10 @@
 //! Tests of how [`HealthState`] turns the relay's observations into findings (conditions for
 //! operators), readiness and log lines.
 //!
-//! Times are seconds since the start. A *lane* is the relay's queue for one partition: `LaneWaits`
-//! and `LaneGoes` report its stall and recovery. `StoreAway` and `StoreBack` do so for the
-//! database, and `Trouble` reports a failed event. A finding is logged as a warning after a
-//! second, and at the info level when it clears. Readiness follows after five seconds.
+//! Times are seconds since the start. `LaneWaits` and `LaneGoes` report a lane's stall and
+//! recovery. `StoreAway` and `StoreBack` do so for the database, and `Trouble` reports a failed
+//! event. A finding is logged as a warning after a second, and at the info level when it clears.
+//! Readiness follows after five seconds.
 
 use super::{About, Finding, HealthState, Level, Role};
 use crate::relay::Observation;

@@ -1,8 +1,7 @@
 //! The background jobs that run beside the relay.
 //! `serve` and programs that embed the relay run the same list.
 //!
-//! The relay sends the outbox's events to the broker, through one *lane* for each partition. The
-//! jobs do maintenance, and report *findings*: problems that the health report lists. A *bulk
+//! The jobs do maintenance, and report *findings*: problems that the health report lists. A *bulk
 //! action* is an operator's action on many events, which is applied in small steps.
 //!
 //! Invariant: no job decides an event's outcome, and any number of processes may run the jobs at

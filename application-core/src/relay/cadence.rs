@@ -1,7 +1,7 @@
 //! Paces a relay worker while it keeps up with the applications that append events.
 //!
-//! In each *cycle* the worker fetches pending events and sends them, in one batch for each *lane*
-//! (partition). The *tick* is the time from the start of one cycle to the start of the next.
+//! In each *cycle* the worker fetches pending events and sends them, in one batch for each lane.
+//! The *tick* is the time from the start of one cycle to the start of the next.
 //!
 //! Most of a cycle's cost does not depend on the number of events, so the worker starts one cycle
 //! per tick and batches form in between. The tick grows with a cycle's duration, so that many lanes

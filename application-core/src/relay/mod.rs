@@ -1,7 +1,6 @@
 //! The relay: fetches pending events from its lanes, sends them in batches and records the results.
 //!
-//! A *lane* is the outbox's queue of pending events for one partition. A worker owns its lanes
-//! under an expiring *lease*.
+//! `docs/guides/concepts.md` defines lanes, leases and batches.
 //!
 //! Invariant: a batch is stored before its first record is sent, and an event stays pending until
 //! the broker acknowledges it or it is marked as failed. After an interruption, a lane restarts at

@@ -1,9 +1,7 @@
 //! The relay's cycle: collect finished batches, fetch pending events, write both to the store, and
 //! send.
 //!
-//! A *lane* is the outbox's queue of pending events for one partition, which a worker holds under a
-//! *lease*. A batch is *opened* in the store before it is sent, and *settled* with its result. A
-//! lane's *revision* is its version at a fetch, which a write that is based on the fetch checks.
+//! A lane's *revision* is its version at a fetch, which a write that is based on the fetch checks.
 //!
 //! Invariant: no outcome is collected between a fetch and the sending of its events. A batch
 //! therefore knows its predecessor, and the broker port knows whether that one completed.

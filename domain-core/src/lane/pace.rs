@@ -1,6 +1,5 @@
 //! Adjusts a lane's batch size and backoff after each batch, and searches for poison messages.
 //!
-//! A lane is the queue of outbox events for one Kafka partition.
 //! A lane that is `alone` uses the isolated producer, which sends one record per request and is not
 //! shared with healthy lanes.
 //!

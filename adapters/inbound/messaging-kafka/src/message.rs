@@ -1,7 +1,6 @@
 //! Copies a Kafka message into the inbox's record.
 //!
-//! An *envelope* is the JSON document in which the relay sends an event. A message in any other
-//! format is copied with all of its headers, and is decoded later.
+//! A message in any other format is copied with all of its headers, and is decoded later.
 
 use application_core::inbox::ports::{Headers, Record};
 use application_core::wire::{Captured, ORIGIN_HEADER, metadata};

@@ -104,7 +104,7 @@ BEGIN
         event_id => event_id, occurred_at => coalesce(occurred_at, due), correlation_id => correlation_id,
         causation_id => causation_id, traceparent => traceparent, tracestate => tracestate, tenant_id => tenant_id,
         schema_sha256 => schema_sha256, known => NULL);
-    -- A lane is one of the relay's queues. An event gets none under CDC.
+    -- An event gets no lane under CDC.
     IF built.lane IS NULL THEN
         PERFORM schedule_under_cdc(built.place, schema_sha256);
     END IF;

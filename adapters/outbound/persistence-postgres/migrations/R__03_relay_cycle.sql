@@ -7,12 +7,9 @@
 -- - `fetch_short_queue`, or `read_lanes` and the view `outbox_relay_event`: the relay's fetch.
 -- - `lock_lanes` and `write_batches`: the relay, before and after a send.
 --
--- Terms:
--- - A position is an event's number in the outbox. Positions have gaps, and can commit out of order.
--- - A lane is the queue of one topic partition, in `outbox_waiting`. One relay worker owns it at a time, and discards
---   the events that it has fetched whenever the lane's revision changes. `revision_here` changes it in a failover too.
--- - A batch (a "window") is the events of one send. `outbox_window` has a row from when it was OPENED, and one from
---   when it was SETTLED with the broker's answer. A LATE row is an answer that changes no state.
+-- Terms, besides the shared ones in migrations/README.md and docs/guides/concepts.md:
+-- - `revision_here` is a lane's revision, which it changes in a failover too.
+-- - A LATE row of `outbox_window` is an answer of the broker that changes no state.
 -- - A digest is the first eight bytes of an event's hash, as a bigint. After a failover or restore, a position may
 --   belong to another event, which the digest reveals.
 SET LOCAL search_path = countersign, pg_temp;

@@ -81,8 +81,8 @@ END $$;
 
 -- Returns the offset after the last record that a relay has written to a Kafka partition, or null if there is none.
 --
--- A lane is the partition's queue in the outbox. A destination gets new lanes and a new `binding_revision` whenever its
--- topic or partition count changes. `outbox_window` has a lane's batches, and `numbers` decodes their packed offsets.
+-- A destination gets new lanes and a new `binding_revision` whenever its topic or partition count changes.
+-- `outbox_window` has a lane's batches, and `numbers` decodes their packed offsets.
 CREATE OR REPLACE FUNCTION written_end(topic_name text, partition_number integer) RETURNS bigint LANGUAGE plpgsql STABLE
 AS $$
 BEGIN

@@ -7,7 +7,7 @@
 -- - `missing_workers` and `missing_since`: the status.
 -- - `delete_stale_requests`: maintenance.
 --
--- Terms:
+-- Terms, besides the shared ones in migrations/README.md and docs/guides/concepts.md:
 -- - A request is a row of `inbox_request`, and its token identifies it. Until a worker claims it, it is an offer, which
 --   expires after two seconds unless `serve` renews it. After the claim, it expires at the handler's deadline.
 -- - A claim (`inbox_claim`) is alive while its handler's transaction is open, and for a while after its last sign of
@@ -17,7 +17,6 @@
 --   the event's content (`envelope_sha256`) and of its key and type (`twin_hash`), which tell a duplicate from another
 --   event with the same id.
 -- - To screen an event is to check that it has no inbox row, and that no earlier event of its key is waiting.
--- - `effect_generation` is 0 for normal delivery, and higher for a replay that applies events again.
 -- - The epoch changes when the database restarts or fails over, and may therefore have lost transactions.
 -- - `inbox_handler` says when a worker with a handler for a contract last asked for requests, or had a live claim.
 SET LOCAL search_path = countersign, pg_temp;

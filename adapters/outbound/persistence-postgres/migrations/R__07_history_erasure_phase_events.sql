@@ -9,7 +9,7 @@
 -- are identified by their position, or number in the outbox. Those below `next_position` remain to be erased, and
 -- `erased` has the job's counts.
 --
--- A lane is the queue of one topic partition. While its row is locked, no relay starts to send from it.
+-- While a lane's row is locked, no relay starts to send from it.
 SET LOCAL search_path = countersign, pg_temp;
 
 -- Returns the newest of these events that a relay is sending and that has no legal hold, or null.

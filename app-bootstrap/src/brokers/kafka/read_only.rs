@@ -1,9 +1,8 @@
 //! Stands in for the Kafka producer in a process that only consumes. Its profile has no
 //! destinations to send to, and its principal may be unable to write.
 //!
-//! Invariant: its routes are empty, so the relay is assigned no *lane* (a partition's share of the
-//! outbox) and never publishes. The relay still runs, because it carries the process's status
-//! reports to the database.
+//! Invariant: its routes are empty, so the relay is assigned no lane and never publishes. The relay
+//! still runs, because it carries the process's status reports to the database.
 
 use super::login;
 use crate::config::Profile;

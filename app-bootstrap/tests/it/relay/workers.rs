@@ -1,7 +1,6 @@
 //! Helpers for tests with several relays on one database.
 //!
-//! A worker is the part of a relay that owns lanes under a lease, and a lane is the part of the
-//! outbox that goes to one partition.
+//! A worker is the part of a relay that owns lanes under a lease.
 
 use crate::app::{TestApp, eventually};
 use application_core::relay::ports::Leased;

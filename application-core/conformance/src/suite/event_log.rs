@@ -1,9 +1,9 @@
 //! Cases for the [`EventLog`] port, through which consumers read events without a broker.
 //!
-//! The store under test (`subject`) keeps one log for each destination. A `Worker` plays the
-//! relay: it *opens* a batch of one *lane* (a partition's share of the outbox), and then *settles*
-//! it, which adds the events to the log. The number passed to `open`, `settle_into_log` and
-//! `publish` is the batch's id. `subject.pass` simulates elapsed time.
+//! The store under test (`subject`) keeps one log for each destination. A `Worker` plays the relay:
+//! it *opens* a batch of one lane, and then *settles* it, which adds the events to the log. The
+//! number passed to `open`, `settle_into_log` and `publish` is the batch's id. `subject.pass`
+//! simulates elapsed time.
 
 use super::helpers::{LEASE, Stored, Worker, commit, commit_one, event_details, open, settle};
 use super::{Append, StoreSubject};

@@ -7,8 +7,8 @@
 //! stops delivery, and a *freeze* rejects appends. The *authority* is the system that publishes:
 //! the relay (`PollingV2`) or Debezium (`Cdc`). Each change of it starts a new *epoch*.
 //!
-//! A `Worker` plays the relay. It reads a *lane* (one partition's pending events), *opens* and
-//! *settles* numbered batches, and *parks* the events that a failed event or a pause blocks.
+//! A `Worker` plays the relay. It reads a lane, *opens* and *settles* numbered batches, and *parks*
+//! the events that a failed event or a pause blocks.
 
 mod audit;
 mod bulk;

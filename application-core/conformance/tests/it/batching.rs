@@ -1,6 +1,5 @@
-//! A lane (the relay's queue for one partition) may send a second batch before the first is
-//! acknowledged. In a worker with more than 16 lanes, it does so only with a backlog, because many
-//! small batches would queue at the broker.
+//! A lane may send a second batch before the first is acknowledged. In a worker with more than 16
+//! lanes, it does so only with a backlog, because many small batches would queue at the broker.
 
 use crate::times::relay;
 use application_core::relay::ports::Activity;

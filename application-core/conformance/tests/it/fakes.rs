@@ -97,7 +97,6 @@ impl BrokerSubject for FakeCluster {
         &self.broker
     }
 
-    /// A lane is the part of the outbox that goes to one partition.
     fn lanes(&self) -> [Lane; 2] {
         [0, 1].map(|number| Lane {
             number,

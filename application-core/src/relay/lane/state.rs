@@ -1,6 +1,5 @@
 //! The relay's state machine for one lane: whether it may fetch, and when a rejected event counts
-//! as a poison message. A *lane* is the outbox's queue of pending events for one partition, which a
-//! worker owns under a lease. Its *binding* is the topic and partition count that it expects.
+//! as a poison message.
 //!
 //! Invariant: an event is a poison message only after the broker has rejected it twice on its own,
 //! and the topic matched its binding after each rejection. The topic may have been fixed between

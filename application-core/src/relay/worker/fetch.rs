@@ -1,8 +1,6 @@
 //! Fetches pending events and decides whether each is sent, parked or failed.
 //!
-//! A *lane* is the outbox's queue of pending events for one partition. An event is *blocked* if its
-//! ordering key is paused or has an earlier failed event. It is then *parked* (set aside), so that
-//! other keys continue. A *contract* is an event's versioned type, with its schema.
+//! An event is *blocked* if its ordering key is paused or has an earlier failed event.
 //!
 //! A *cycle* is one round of the worker's loop. Its *routes* are the destinations and the cluster
 //! that it can send to. A fetch may *prefetch* references to further events, which are its `rest`.

@@ -1,11 +1,10 @@
 //! Commits the relay's queued lane writes (open, settle, fail, park) together, then sends the
 //! batches that they opened.
 //!
-//! A *lane* is the outbox's queue of pending events for one partition. `Open` records the intent to
-//! send a batch, `Settle` records its result, `Trouble` marks an event as failed, and `Park` sets
-//! events aside behind a failed one. A write is *fenced* if the worker has lost the lane's lease,
-//! and *stale* if the lane's *revision*, its version, has changed since the fetch. The *routes* are
-//! the destinations and the cluster that the worker can send to.
+//! `Open` records the intent to send a batch, `Settle` records its result, `Trouble` marks an event
+//! as failed, and `Park` sets events aside behind a failed one. A write is *fenced* if the worker
+//! has lost the lane's lease, and *stale* if the lane's *revision*, its version, has changed since
+//! the fetch. The *routes* are the destinations and the cluster that the worker can send to.
 //!
 //! Invariant: a write is retried unchanged until the store answers, so the outcome of a commit is
 //! never guessed.

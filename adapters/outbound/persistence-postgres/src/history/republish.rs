@@ -4,7 +4,7 @@
 //! the work per ordering key.
 //!
 //! A `RunningBulk`'s `pace` limits its rate. Only the relay (`Authority::PollingV2`) can resend
-//! events, and it sends them from *lanes*, the queues of partitions.
+//! events, and it sends them from lanes.
 //!
 //! Invariant: a batch commits with its progress and its audit entry, so work resumes after a crash
 //! with the next event.

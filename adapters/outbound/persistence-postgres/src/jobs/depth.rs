@@ -1,8 +1,8 @@
 //! Measures the outbox's backlog: the pending events of each destination, the failed ones, those
 //! that are *parked* behind a failure or pause, and those that an operator has requeued.
 //!
-//! Invariant: the cost is bounded by the number of lanes (the queues of partitions) and of the
-//! application's own outbox tables that the relay reads, whatever the size of the backlog.
+//! Invariant: the cost is bounded by the number of lanes and of the application's own outbox tables
+//! that the relay reads, whatever the size of the backlog.
 
 use crate::PostgresStore;
 use application_core::jobs::ports::{Depth, FailedCount, Waiting};

@@ -71,7 +71,7 @@ impl MaintenanceStore for PostgresStore {
         Ok(obstacles)
     }
 
-    /// The first pending event of each lane (the queue of one partition) that may be sent.
+    /// The first pending event of each lane that may be sent.
     async fn lane_heads(&self) -> Result<Vec<LaneHead>, StoreError> {
         let heads = || sqlx::query(include_str!("sql/lane_heads.sql"));
         Ok(self.run_query(heads).await?.each(|row| {

@@ -10,8 +10,8 @@ use domain_core::identity::EventId;
 #[async_trait::async_trait]
 impl EventTransaction for Tx {
     async fn lock_event(&mut self, id: &EventId) -> Result<Option<StoredEvent>> {
-        // Locking the event's lane (the queue of its partition) keeps the relay out. An event that
-        // was appended under another publisher has no lane yet, so the range then covers all lanes.
+        // Locking the event's lane keeps the relay out. An event that was appended under another
+        // publisher has no lane yet, so the range then covers all lanes.
         let lock = "SELECT FROM countersign.outbox_event_lane e JOIN countersign.outbox_lane l \
                     ON l.lane BETWEEN coalesce(e.lane, 0) AND coalesce(e.lane, 2147483647) \
                  WHERE e.event_id = $1 ORDER BY l.lane FOR NO KEY UPDATE OF l";

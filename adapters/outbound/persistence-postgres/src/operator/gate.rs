@@ -3,7 +3,7 @@
 //!
 //! The *gate* is the one row of `outbox_gate`. It says whether appends are frozen, and which
 //! authority (the relay or another publisher) publishes in the current *epoch*. A pause is a row of
-//! `outbox_fence`, and a *lane* is the queue of one partition.
+//! `outbox_fence`.
 //!
 //! Invariant: the gate changes only while no open transaction has appended.
 

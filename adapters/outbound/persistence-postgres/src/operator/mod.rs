@@ -2,8 +2,7 @@
 //! [`execute`] holds the rules; these modules hold the statements and the lock order.
 //!
 //! Invariant: locks are taken in this order: the *gate* (whether appends are frozen, and who
-//! publishes), the *lanes* (the queues of partitions), the events' delivery rows, the operator's
-//! session, and the audit log.
+//! publishes), the lanes, the events' delivery rows, the operator's session, and the audit log.
 
 mod actions;
 pub(crate) mod audit;

@@ -1,7 +1,6 @@
 //! Read-only queries for operators.
 //!
-//! A *position* is an event's number in the outbox, and a *lane* is the queue of one partition. An
-//! event's `head` is its stored JSON document without the payload. A *bulk* action applies one
+//! An event's `head` is its stored JSON document without the payload. A *bulk* action applies one
 //! decision to many events. As a filter, `None` matches every destination or tenant.
 //!
 //! Invariant: each statement reads a bounded number of rows, however large the outbox is.

@@ -1,8 +1,8 @@
 //! The catalog of contracts and destinations that appends are checked against.
 //!
-//! A *contract* is a versioned event type with its schema. A *destination* is a logical name, and
-//! its *binding* maps it to a topic and a partition count. Changing those raises its
-//! `binding_revision`. To *publish* any of these is to store it here, which sends no event.
+//! A *destination* is a logical name, and its *binding* maps it to a topic and a partition count.
+//! Changing those raises its `binding_revision`. To *publish* any of these is to store it here,
+//! which sends no event.
 
 use crate::PostgresStore;
 use crate::errors::Fault;

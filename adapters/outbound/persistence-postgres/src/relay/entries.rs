@@ -1,7 +1,6 @@
 //! Decides whether each of the relay's writes is accepted (`Done`), has lost its lane's lease
 //! (`Fenced`), or is based on an outdated fetch (`Stale`). Operator actions increment a lane's
-//! *revision* to invalidate earlier fetches. A *lane* is the queue of one topic partition. The
-//! relay *opens* a batch before it sends it, and *settles* it with the broker's result.
+//! *revision* to invalidate earlier fetches.
 //!
 //! Invariant: a write that has already committed is done, whichever worker owns the lane now. Any
 //! other write needs the lease and, if it is based on a fetch, that fetch's revision.

@@ -1,7 +1,7 @@
 //! Moves events that were appended under an assumed partition count to their real partitions.
 //!
-//! A *lane* is the queue of one partition, and a destination gets new lanes when its partition
-//! count changes. The SQL function `rebind` moves pending events from the old lanes to those.
+//! A destination gets new lanes when its partition count changes. The SQL function `rebind` moves
+//! pending events from the old lanes to those.
 //!
 //! Invariant: the newest events move first, and new lanes wait for the old ones, so stopping
 //! anywhere keeps the order.

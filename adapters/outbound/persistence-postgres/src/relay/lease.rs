@@ -1,5 +1,4 @@
-//! Renews a relay worker's lease, and rebalances the lanes (the queues of topic partitions) among
-//! the workers.
+//! Renews a relay worker's lease, and rebalances the lanes among the workers.
 //! `migrations/R__03_relay_leases.sql` decides which destinations it serves.
 
 use crate::PostgresStore;

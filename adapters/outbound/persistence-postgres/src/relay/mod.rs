@@ -1,5 +1,5 @@
 //! The storage of the *relay*, which sends the outbox's events to the broker. A worker leases
-//! *lanes* (the queues of partitions), reads their pending events, and writes each batch's result.
+//! lanes, reads their pending events, and writes each batch's result.
 //!
 //! Invariant: every write locks its lanes in ascending order, and checks the lease only after that.
 

@@ -1,6 +1,5 @@
 //! Fetches the pending events of a worker's lanes, in two statements. [`super::short_queue`] is
-//! tried first. A *lane* is the queue of one topic partition, and a *position* is an event's
-//! sequence number in the outbox.
+//! tried first.
 //!
 //! 1. `read_lanes()` scans the head of each lane's queue and returns positions and sizes. A lane
 //!    that still has prefetched positions (`rest`) from its previous fetch skips this step.

@@ -3,8 +3,8 @@
 //! The message has no parameters, so its rows are text and each envelope doubles in size. A longer
 //! queue is therefore left to [`super::read`].
 //!
-//! A *lane* is the queue of one partition. A fetch returns its `Revision`, by which a later write
-//! notices an operator action (`acts`) or a failover that has lost its `last` event.
+//! A fetch returns its `Revision`, by which a later write notices an operator action (`acts`) or a
+//! failover that has lost its `last` event.
 //!
 //! Invariant: the result is either all that `read` would return from the same snapshot, or nothing.
 

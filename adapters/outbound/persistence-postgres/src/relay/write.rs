@@ -1,9 +1,8 @@
 //! Applies the relay's writes: all lanes in one transaction, which normally takes two round trips.
 //!
-//! A *lane* is the queue of one topic partition. A write opens a batch before it is sent, settles
-//! it with the broker's result, marks an event as failed, or parks events behind a failure. The
-//! first round trip locks the lanes, [`super::entries`] decides which writes to accept, and the
-//! second stores them and commits.
+//! A write opens a batch before it is sent, settles it with the broker's result, marks an event as
+//! failed, or parks events behind a failure. The first round trip locks the lanes,
+//! [`super::entries`] decides which writes to accept, and the second stores them and commits.
 //!
 //! Invariant: a call can be repeated after its commit's reply was lost.
 

@@ -102,7 +102,7 @@ fn documents_have_the_golden_bytes() {
             let name = text(vector, "name");
             owner.execute("BEGIN").await.expect("a transaction");
             append(&mut owner, vector).await.unwrap_or_else(|error| panic!("{name}: {error}"));
-            // A lane is the queue of one partition, and a destination's lanes are consecutive.
+            // A destination's lanes are consecutive.
             let stored = "SELECT envelope_bytes, envelope_sha256, partition_key_text, e.lane - first_lane AS partition
                             FROM countersign.outbox_event e JOIN countersign.outbox_contract USING (contract_id, payload_version)
                             JOIN countersign.outbox_destination USING (destination)";

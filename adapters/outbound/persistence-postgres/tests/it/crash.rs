@@ -1,8 +1,7 @@
 //! A PostgreSQL crash: prepared transactions survive it, and earlier fetches become stale.
 //!
-//! A *freeze* stops appends, and is refused as `Busy` while one is uncommitted. A *position* is an
-//! event's number, counted from 1. `deliver_once` sends one batch from each *lane* (the queue of a
-//! partition), and returns the positions by lane.
+//! A *freeze* stops appends, and is refused as `Busy` while one is uncommitted. `deliver_once`
+//! sends one batch from each lane, and returns the positions by lane.
 
 use crate::connection::server::Server;
 use crate::gate::freeze;

@@ -1,6 +1,6 @@
-//! The backlog counts behind the outbox metrics.
-//! Counting stops at 10,000 events per lane (the queue of one partition), but the oldest age is
-//! exact. The fixture has two destinations, for customers and for the shop, listed in that order.
+//! The backlog counts behind the outbox metrics. Counting stops at 10,000 events per lane, but the
+//! oldest age is exact. The fixture has two destinations, for customers and for the shop, listed in
+//! that order.
 
 use crate::relay::{Worker, append};
 use crate::test_db::{Login, run};

@@ -1,9 +1,6 @@
 //! At every isolation level, no append commits after a freeze or under an outdated epoch or
 //! binding. It fails with SQLSTATE CS002 (frozen), or with 40001 (serialization failure) if its
 //! snapshot is too old to show the change.
-//!
-//! A *freeze* makes appends fail. A *binding* gives a destination its topic and partition count,
-//! with one *lane* (a queue) for each partition.
 
 use crate::test_db::{Login, TestDatabase, run};
 use application_core::operator::ports::{

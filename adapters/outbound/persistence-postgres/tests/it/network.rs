@@ -1,9 +1,9 @@
 //! The store behind a TCP proxy: timeouts on dead connections, commits with an unknown outcome, and
 //! round trip counts.
 //!
-//! A `Worker` acts as the relay, which sends the outbox's events. It leases *lanes* (the queues of
-//! partitions), `read`s their events, and `write`s the `batch_writes` that record them as
-//! delivered. `apply` passes one consumed event to an inbox, which deduplicates by event id.
+//! A `Worker` acts as the relay, which sends the outbox's events. It leases lanes, `read`s their
+//! events, and `write`s the `batch_writes` that record them as delivered. `apply` passes one
+//! consumed event to an inbox, which deduplicates by event id.
 
 use crate::connection::{apply, inbox};
 use crate::relay::{Worker, append};

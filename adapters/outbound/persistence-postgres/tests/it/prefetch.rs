@@ -1,7 +1,7 @@
-//! Tests the relay's prefetching. A fetch loads a batch of events from a lane (the queue of one
-//! partition), and also lists the positions after that batch in `rest`. The list comes from one
-//! snapshot, and is valid until the lane's revision changes, as with an operator action. Positions
-//! number the events from 1, in the order of their appends.
+//! Tests the relay's prefetching. A fetch loads a batch of events from a lane, and also lists the
+//! positions after that batch in `rest`. The list comes from one snapshot, and is valid until the
+//! lane's revision changes, as with an operator action. Positions number the events from 1, in the
+//! order of their appends.
 //!
 //! `batch_writes` gives the two writes that open a batch and record it as delivered. `deliver_once`
 //! fetches and delivers one batch per lane, and returns their positions.

@@ -2,8 +2,8 @@
 //! current lanes after partitions were added. Neither updates `outbox_event`, and retention must
 //! not delete an event that is queued again.
 //!
-//! The queue is `outbox_waiting`. A *lane* is the part of it that goes to one partition, and a
-//! change of the partition count creates new lanes, with a new `binding_revision`.
+//! The queue is `outbox_waiting`. A change of the partition count creates new lanes, with a new
+//! `binding_revision`.
 
 use crate::relay::{Worker, append, scalar};
 use crate::test_db::{Login, TestDatabase, destinations, run};

@@ -1,6 +1,6 @@
 //! Settling a batch of ten events must not scan the whole queue, even with a query plan that was
 //! made for an empty one. To *settle* a batch is to record it as delivered, which deletes its rows
-//! from the queue, `outbox_waiting`. A *lane* is the part of that queue for one partition.
+//! from the queue, `outbox_waiting`.
 
 use crate::relay::{Worker, append, scalar};
 use crate::test_db::{Login, run};

@@ -1,7 +1,6 @@
 //! The metrics of one process, in Prometheus's text format.
 //!
-//! A *destination* is the logical name of a topic, and a *lane* is the part of the outbox that goes
-//! to one of its partitions. The relay's observations identify a lane by its number.
+//! The relay's observations identify a lane by its number.
 //!
 //! Invariant: label values come from the configuration or from this program, never from an event. A
 //! value that the database did not provide is omitted rather than left stale.

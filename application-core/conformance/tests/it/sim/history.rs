@@ -3,9 +3,9 @@
 //! event must be resolved, and `check.rs` verifies the broker's log.
 //!
 //! Writers append events to a few aggregates, whose *ordering keys* are referred to by index. A
-//! relay leases *lanes* (one for each partition), and records a batch before it sends it (*opens*
-//! it) and afterwards (*settles* it). An operator's *disposition* holds, requeues, skips or
-//! compensates an event. `env.chance(n)` is true once in `n` calls, and `env.draw(n)` is below `n`.
+//! relay leases lanes, and records a batch before it sends it (*opens* it) and afterwards
+//! (*settles* it). An operator's *disposition* holds, requeues, skips or compensates an event.
+//! `env.chance(n)` is true once in `n` calls, and `env.draw(n)` is below `n`.
 
 use super::check;
 use super::executor::{Executor, SimEnv};

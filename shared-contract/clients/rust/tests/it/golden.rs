@@ -50,8 +50,7 @@ async fn append(pool: &PgPool, given: &Value) -> Result<StoredEvent, Error> {
 
     let mut tx = pool.begin().await.expect("begun");
     tx.append(&event).await?;
-    // A lane is the outbox's queue for one partition. A destination's lanes have consecutive
-    // numbers, so `lane - first_lane` is the partition.
+    // A destination's lanes have consecutive numbers, so `lane - first_lane` is the partition.
     let stored = "SELECT convert_from(envelope_bytes, 'UTF8'), encode(envelope_sha256, 'hex'), partition_key_text, \
                   lane - first_lane FROM countersign.outbox_event NATURAL JOIN countersign.outbox_contract \
                   NATURAL JOIN countersign.outbox_destination";

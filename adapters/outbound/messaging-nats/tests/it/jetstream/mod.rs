@@ -36,7 +36,6 @@ impl DeliveryGenerations for Generations {
     }
 }
 
-/// A lane is an ordered part of the outbox for one destination, which is a stream's logical name.
 /// Lane N belongs to destination `dN`, which is bound to stream `SN` and subject `sN`.
 fn lane(number: i32) -> Lane {
     Lane { number, destination: format!("d{number}").parse().unwrap(), partition: 0 }

@@ -2,8 +2,6 @@
 -- deliver. Returns two booleans:
 -- 1. It has captured rows that are not events yet, or its destinations have events that are queued or parked.
 -- 2. Its destinations have failed events.
---
--- A lane is the queue of one of a destination's partitions.
 WITH destination AS (
     SELECT c.destination
       FROM countersign.outbox_adoption a, jsonb_each_text(a.mapping -> 'topics') AS routed (topic, contract)

@@ -6,8 +6,7 @@
 //! calls an [`Effect`] of this file. Its first argument is extra time, of which they need none.
 //! `advance` then does the counting or deleting in bounded steps.
 //!
-//! Invariant: an erasure's row is locked before the relay's lanes (the queues of partitions) and
-//! the audit log.
+//! Invariant: an erasure's row is locked before the relay's lanes and the audit log.
 
 use crate::PostgresStore;
 use crate::columns::Columns;

@@ -4,8 +4,7 @@
 -- Counts up to $1 events of each kind. Each lane's oldest event has its own lookup, because a skip
 -- scan over the queue's partitions would pass the same dead rows once for every lane.
 --
--- A lane is the queue of one partition, and a position is an event's number in the outbox. Events are parked while
--- they or an earlier event of their key has failed. A parked row at position 0 only marks a paused key.
+-- A parked row at position 0 only marks a paused key.
 WITH RECURSIVE waiting_lane (lane, position) AS MATERIALIZED (
     SELECT l.lane, first.position FROM countersign.outbox_lane l CROSS JOIN LATERAL (
         SELECT w.position FROM countersign.outbox_waiting w WHERE w.lane = l.lane ORDER BY w.position LIMIT 1

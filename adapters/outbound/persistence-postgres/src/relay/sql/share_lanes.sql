@@ -1,5 +1,5 @@
--- Rebalances the lanes for one relay worker, and returns those that it should send from. A lane is the queue of one
--- topic partition, and has one owner at a time. The worker takes free lanes up to its share, and releases any others.
+-- Rebalances the lanes for one relay worker, and returns those that it should send from. The worker takes free lanes up
+-- to its share, and releases any others.
 --
 -- $1: the worker's token
 -- $2: its busy lanes, which it must not release

@@ -1,6 +1,8 @@
 //! Ports and use cases of the outbox and the inbox. NATS operations and command sessions have
 //! crates of their own, in `nats/` and `sessions/`, and the append port is in `append/`.
-//! `docs/guides/concepts.md` defines the shared terms, such as lane, position and contract.
+//! `docs/guides/concepts.md` defines the shared terms, such as lane, position and contract. The
+//! modules `catalog`, `debezium`, `health`, `history`, `inbox::ports` and `operator` define their
+//! own, which the adapters use too.
 //!
 //! Invariant: this crate knows no driver, no framework and no runtime. A use case awaits only its
 //! ports, clock and timer among them, and spawns nothing, so that the shipped use cases run

@@ -1,4 +1,5 @@
 //! The outbox's values and rules: identifiers, hashes, envelopes, lanes and delivery states.
+//! `docs/guides/concepts.md` defines these terms, and `inbox::schedule` those of its submodules.
 //!
 //! Invariant: no async, no I/O, no serialization library, no telemetry. Everything here is a value
 //! or a pure function of values; time and randomness come in as arguments.

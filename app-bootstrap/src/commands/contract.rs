@@ -1,5 +1,4 @@
-//! Runs `countersign contracts`. A *contract* is a versioned event type with a schema, and to
-//! *publish* it is to store it in the database. `prepare` uses the check and the publication too.
+//! Runs `countersign contracts`. `prepare` also uses this code to check and publish contracts.
 
 use super::publish::{self, AddedPartitions};
 use super::registry::{self, PublishMode};

@@ -1,6 +1,5 @@
-//! Wires `countersign cutover`. A *cutover* changes which system publishes events, such as Debezium
-//! or the relay. Its *procedure* lists the steps, and the runner records each in the database, so
-//! that it can be resumed or aborted.
+//! Wires `countersign cutover`. A cutover's *procedure* lists the steps, and the runner records
+//! each in the database, so that it can be resumed or aborted.
 
 use super::operator;
 use crate::config::{Profile, Secret};

@@ -1,6 +1,5 @@
 //! Runs the `journal` and `bundle` commands, which other crates implement, and assigns their exit
-//! codes. A *journal* is an append-only file of events, and a *bundle* is a set of AsyncAPI
-//! contracts for NATS applications.
+//! codes.
 
 use clap::Subcommand;
 use inbound_cli::{Exit, print_line, print_stderr};

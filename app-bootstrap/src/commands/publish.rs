@@ -1,6 +1,5 @@
 //! Wires `contracts publish`: checks the topics or streams, and stores the bindings and contracts
-//! in PostgreSQL. A *contract* is a versioned event type, and a *binding* maps a destination to its
-//! topic and partition count.
+//! in PostgreSQL.
 //!
 //! Using partitions that were added to a topic moves most keys. A *handover* preserves each key's
 //! order: new events wait until the destination's consumer groups have read the earlier ones. A

@@ -1,6 +1,5 @@
-//! Builds the *catalog* that `contracts publish` should store in the database: each destination's
-//! binding to its topic, from the profile, and each version of an event type (a contract), from the
-//! contract files.
+//! Builds the catalog that `contracts publish` should store in the database: the bindings from the
+//! profile, and the contract versions from the contract files.
 
 use super::Profile;
 use application_core::catalog::{Binding, Catalog, ContractVersion, Desired};

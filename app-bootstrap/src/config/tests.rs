@@ -1,5 +1,4 @@
-//! Tests of parsing, validating and printing a profile, which is the configuration file
-//! `countersign.toml`.
+//! Tests of parsing, validating and printing a profile.
 
 use super::{Environment, Problem, Profile, parse, reference};
 use std::path::Path;

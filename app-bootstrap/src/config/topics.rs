@@ -1,6 +1,5 @@
-//! Derives the Kafka client's options and each topic's requirements from a profile (the
-//! configuration file). A topic's *declared* settings are those that the profile states, for
-//! brokers that do not report them.
+//! Derives the Kafka client's options and each topic's requirements from a profile. A topic's
+//! *declared* settings are those that the profile states, for brokers that do not report them.
 //!
 //! Invariant: every declaration belongs to a topic of the profile.
 

@@ -1,5 +1,4 @@
-//! Typed access to the parsed settings of a profile (the configuration file), and the collection of
-//! validation errors.
+//! Typed access to the parsed settings of a profile, and the collection of validation errors.
 //!
 //! Every declared key has a setting, which has a line only if the file sets it. `ALWAYS_SET` marks
 //! a key that is required or has a default. A key such as `subscriptions.*.url` has a setting for

@@ -1,5 +1,4 @@
-//! A bundle is a folder of AsyncAPI contracts for NATS, with a lock file of their hashes.
-//! `bundle init` creates one, or extends an existing document without losing its content.
+//! `bundle init` creates a bundle, or extends an existing document without losing its content.
 //! `bundle lock --update-imports` updates the versions and hashes with which contracts pin each
 //! other.
 

@@ -1,6 +1,4 @@
-//! Tests `countersign bundle` and `countersign operation` on files and on real NATS servers. A
-//! bundle is a folder of AsyncAPI contracts, and an operation sends the requests that they declare
-//! and collects the results.
+//! Tests `countersign bundle` and `countersign operation` on files and on real NATS servers.
 //!
 //! Invariant: servers are fetched once, by pinned hash, and started by the tests; without them the
 //! tests fail.

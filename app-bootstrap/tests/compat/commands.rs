@@ -1,6 +1,5 @@
-//! A session is a durable queue of commands for one actor. Its commands are idempotent by id, and
-//! must stay so across an upgrade of the PostgreSQL or SQLite store. [`admit`] runs on the release,
-//! and [`resume`] on the current code.
+//! A session's commands are idempotent by id, and must stay so across an upgrade of the PostgreSQL
+//! or SQLite store. [`admit`] runs on the release, and [`resume`] on the current code.
 
 use domain_core::command::{Command, Receipt, UpdateKind};
 use domain_core::identity::{ActorId, ClaimToken, CommandId, CommandName, SessionId};

@@ -1,8 +1,7 @@
 //! Under change data capture (CDC), a Debezium connector publishes the outbox instead of the relay.
-//! It must publish only the events that were appended under its *authority*, that is, while it was
-//! the outbox's publisher, and stop rather than skip one. Retention deletes such an event only with
-//! a proof: its record was found in the topic (`confirm`), and the connector's offset and slot have
-//! passed it.
+//! It must publish only the events that were appended under its authority, and stop rather than
+//! skip one. Retention deletes such an event only with a proof: its record was found in the topic
+//! (`confirm`), and the connector's offset and slot have passed it.
 //!
 //! `outbox.published(n)` waits for `n` records, and returns the sorted ids of the topic's events.
 //! `CdcOutbox::new` takes lines for the profile's `[cdc]` table: `ALLOW` permits ordered contracts

@@ -5,9 +5,6 @@
 //! Invariant: the oracle is the application's table of orders and the receiver's own record. Each
 //! committed order is accepted, first in its key's order, and no other event is, not even one that
 //! was erased unread.
-//!
-//! The profile is the configuration file, and the *log* is the table that replaces Kafka. A
-//! subscription is a consumer that `serve` runs. It *stores* a record that fails, for a retry.
 
 use crate::app::{Serving, TestApp, environment, eventually, within};
 use crate::server::{self, Server};

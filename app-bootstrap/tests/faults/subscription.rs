@@ -6,9 +6,6 @@
 //! Invariant, checked against a plain Kafka consumer and the receiver's log: each record is
 //! delivered once per id and in the order of its key, unless the product reports it as held,
 //! dead-lettered, erased or truncated. Every request has its record's metadata.
-//!
-//! A record that cannot be delivered is *held*: it is stored in `inbox_hold` for an operator, and
-//! the later records of its key are stored behind it.
 
 mod procedures;
 mod records;

@@ -1,9 +1,8 @@
 //! `preflight` agrees with `contracts publish` about every edit of the contract files, and both
 //! agree with the SQL function that guards published versions.
 //!
-//! A contract is a versioned event type, with a JSON Schema file and a TOML file of terms. Once a
-//! version is published (stored in the database), its files may be reformatted, but its schema and
-//! some of its terms must keep their meaning.
+//! A contract has a JSON Schema file and a TOML file of terms. Once a version is published, its
+//! files may be reformatted, but its schema and some of its terms must keep their meaning.
 
 use crate::app::TestApp;
 use serde_json::Value;

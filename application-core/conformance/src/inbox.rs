@@ -1,9 +1,8 @@
 //! An in-memory reference implementation of the inbox, which lets a consumer apply each event once.
 //! Its handler only appends the event's id to `effects`.
 //!
-//! A failed record is *held*: it is stored, and later records of its ordering key (`scope`) are
-//! stored behind it. An operator's retry *releases* it, and the consumer then applies the key's
-//! stored records in order of arrival.
+//! An operator's retry *releases* a held record, and the consumer then applies the stored records
+//! of its ordering key (`scope`) in order of arrival.
 //!
 //! `forget` purges old inbox rows, and its cutoff time is the *purge horizon*. An unknown event
 //! from before that time fails as `Forgotten`, because the row that would show it to be a duplicate

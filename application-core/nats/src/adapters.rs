@@ -1,10 +1,6 @@
 //! The extension points of NATS operations, such as choosing peers or verifying results, and their
 //! shipped implementations. A contract calls them adapters, and selects each by a version string
 //! such as `count.v1`.
-//!
-//! An *operation* sends requests to *peers*, which are other services, and gathers their results.
-//! Its *audience* is the peers that it addresses, and a *branch* is one peer's part of the work,
-//! which is *open* until it has ended. *Admission* is the moment when a new operation is stored.
 
 use super::definition::{Adapter, AudienceKind, Consumer};
 use super::{Directory, Error};

@@ -1,6 +1,5 @@
 //! The NATS operations that an application's AsyncAPI contract declares, as plain data for the
-//! executor. A branch is the part of an interaction that is assigned to one peer, and a manifest is
-//! a caller's list of branches.
+//! executor. A manifest is a caller's list of branches.
 //!
 //! Invariant: a definition comes from a bundle that passed every check, so names resolve and modes
 //! agree. Durations are milliseconds, and pointers are JSON Pointers such as `/op`.

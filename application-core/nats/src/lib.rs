@@ -3,7 +3,8 @@
 //! The application's AsyncAPI *contract* declares three kinds of *operation*. An *interaction*
 //! sends requests to *peers*, its *audience*, and gathers their results. A *sending operation*
 //! sends one message, and a *pipeline* runs those in sequence. A *branch* is one peer's part of an
-//! interaction, and *adapters* are the application's hooks that the contract names.
+//! interaction, and is *open* until it has ended. *Adapters* are the application's hooks that the
+//! contract names.
 //!
 //! An operation is *admitted* when stored, *decided* when it has an outcome, and *settled* when all
 //! its work has ended too. Its *record* is its stored state, and its *admission* is the part that

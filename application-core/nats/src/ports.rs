@@ -1,10 +1,5 @@
-//! The interfaces through which the executor reaches NATS, its store, schemas and evidence.
-//!
-//! The executor runs the *operations* that an application's AsyncAPI *contract* declares, such as a
-//! request to several peers whose results it gathers. An operation is *settled* once it has an
-//! outcome and all its work has ended.
-//!
-//! Times are milliseconds since 1970-01-01T00:00:00Z.
+//! The interfaces through which the executor reaches NATS, its store, schemas and evidence. Times
+//! are milliseconds since 1970-01-01T00:00:00Z.
 
 use super::definition::Consumer;
 use application_core::Cause;

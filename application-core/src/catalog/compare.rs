@@ -1,7 +1,6 @@
-//! Compares the desired catalog, from the configuration file (the profile) and the contract files,
-//! with the one that is published in the database. A catalog lists destinations, which map to
-//! topics, and versions of contracts, which are event types. Other services may share the outbox,
-//! so an entry that exists only in the database is not a difference.
+//! Compares the desired catalog, from the profile and the contract files, with the one that is
+//! published in the database. Other services may share the outbox, so an entry that exists only in
+//! the database is not a difference.
 
 use super::model::{Binding, Catalog, ContractVersion, Desired};
 use crate::relay::ports::Destination;

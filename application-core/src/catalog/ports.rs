@@ -1,5 +1,4 @@
-//! The store of the published catalog: the destinations' topics (bindings) and the versions of the
-//! contracts (event types) that appends are checked against.
+//! The store of the published catalog.
 
 use super::model::{Catalog, Version};
 use crate::store::StoreError;

@@ -1,6 +1,5 @@
 //! Makes the catalog that is published in the database match the desired one, which comes from the
-//! configuration and the contract files. A catalog lists destinations, which map to topics, and
-//! versions of contracts, which are event types. A retired version accepts no appends.
+//! configuration and the contract files. A retired version accepts no appends.
 
 use super::compare::{Difference, compare};
 use super::model::{Catalog, ContractVersion, Desired, Violation};

@@ -1,5 +1,4 @@
-//! Tests of comparing and publishing a catalog: the destinations (logical names for topics) and the
-//! contract versions (event types) that the database knows.
+//! Tests of comparing and publishing a catalog.
 //!
 //! The published catalog has the destination `shop` and versions 1 and 2 of the contract `a.b`.
 //! Each test edits a copy of it, which is the desired catalog.

@@ -1,7 +1,6 @@
 //! Findings that no single process can report, because they concern the whole deployment.
 //!
-//! A finding is a condition for operators, with a stable code. `stops` lists the roles of a process
-//! that it makes unready, and is empty for all of these.
+//! A finding's `stops` lists the roles of a process that it makes unready, and is empty for these.
 
 use super::{About, Finding};
 use domain_core::severity::code;

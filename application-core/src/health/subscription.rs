@@ -1,9 +1,6 @@
 //! Derives a subscription's findings, such as a pause or many failing keys, from the store for
 //! `status` and metrics.
 //!
-//! A finding is a condition for operators. A *held* record has been given up until an operator
-//! *releases* it for another attempt, and a *member* is a process in the subscription's group.
-//!
 //! Invariant: none affects readiness, so a failing receiver restarts no process.
 
 use super::{About, Finding};

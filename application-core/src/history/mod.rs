@@ -1,5 +1,9 @@
 //! Event history: search, verification, reconciliation, republishing and erasure.
 //!
+//! A *verification* compares a topic with the events recorded as delivered to it. *Reconciliation*
+//! continuously checks that events reached their topics and subscriptions, and keeps an *account*
+//! of the results for each. An *erasure* permanently deletes an aggregate's or a tenant's data.
+//!
 //! Invariant: as in [`Operators`], nothing is read or changed before the principal is authorized.
 
 mod erasure;

@@ -1,5 +1,4 @@
-//! Authorizes the preview and status of a republish, the bulk action that sends delivered events
-//! again.
+//! Authorizes the preview and status of a republish.
 //!
 //! Invariant: the filter is narrowed to the principal's destinations and tenants before it is
 //! stored.

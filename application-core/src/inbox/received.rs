@@ -1,8 +1,7 @@
 //! Accessors for consumed records in either form: a plain envelope, or another format packed as a
-//! [`Captured`] value. The envelope is the outbox's own JSON document of metadata and payload.
-//! Packing keeps a record's original headers and value together with their decoded content.
-//! `Content::Foreign` is the payload of another producer's record, which names no contract (event
-//! type). The consumer *derives* an event id for such a record if it has none.
+//! [`Captured`] value. Packing keeps a record's original headers and value together with their
+//! decoded content. `Content::Foreign` is the payload of another producer's record, which names no
+//! contract. The consumer *derives* an event id for such a record if it has none.
 
 use crate::inbox::ports::{Received, Record};
 use crate::wire::{Captured, Content, ORIGIN_HEADER, TWIN_HASH_HEADER, metadata};

@@ -1,6 +1,5 @@
-//! Jobs for adopted tables, which are applications' own outbox tables whose inserts a trigger
-//! queues for the relay. One appends (releases) the queued rows as events. The other reports what
-//! keeps rows from being published, as *findings*: problems that the health report lists.
+//! Jobs for adopted tables, whose inserts a trigger queues for the relay. One appends (releases)
+//! the queued rows as events. The other reports what keeps rows from being published, as findings.
 
 use super::BackgroundJobs;
 use crate::debezium::adopt::{AdoptionQueue, RELEASE_BATCH, State, Status};

@@ -1,9 +1,8 @@
 //! Records the ids of the relay's topics, and completes handovers. Adding partitions moves keys, so
 //! a handover keeps new events pending until the consumer groups have finished the old partitions.
 //!
-//! A *destination* is the outbox's name for a topic, and a topic's *identity* is its cluster id and
-//! topic id. `job.call` shows the watchdog that a job is not hung, and `job.check` records a
-//! round's result for the health report.
+//! A topic's *identity* is its cluster id and topic id. `job.call` shows the watchdog that a job is
+//! not hung, and `job.check` records a round's result for the health report.
 //!
 //! Invariant: a handover completes only when every group is seen at the old end offsets.
 //! Any error keeps it waiting.

@@ -1,8 +1,5 @@
-//! The background jobs that run beside the relay.
-//! `serve` and programs that embed the relay run the same list.
-//!
-//! The jobs do maintenance, and report *findings*: problems that the health report lists. A *bulk
-//! action* is an operator's action on many events, which is applied in small steps.
+//! The background jobs that run beside the relay. They do maintenance, report findings, and apply
+//! bulk actions in small steps. `serve` and programs that embed the relay run the same list.
 //!
 //! Invariant: no job decides an event's outcome, and any number of processes may run the jobs at
 //! once.

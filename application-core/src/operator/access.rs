@@ -1,7 +1,5 @@
-//! Permission checks, and the narrowing of filters to a principal's destinations and tenants.
-//!
-//! A *principal* is an authenticated operator, and a *destination* is a logical name for a topic.
-//! The principal's *reach* is the destinations and tenants to which its permissions apply.
+//! Permission checks, and the narrowing of filters to a principal's *reach*: the destinations and
+//! tenants to which its permissions apply.
 
 use super::ports::{Filter, Refusal};
 use super::{Principal, Reach};

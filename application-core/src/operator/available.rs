@@ -1,9 +1,8 @@
 //! Decides which operator actions, such as requeue or skip, can succeed on an event and should be
 //! offered.
 //!
-//! To *requeue* a failed event is to send the same bytes again. That is allowed only within its
-//! *requeue horizon*, a period after its append, and while the relay (`PollingV2`) is the
-//! *authority*: the system that publishes the outbox.
+//! A requeue is allowed only within the event's requeue horizon, and while the relay (`PollingV2`)
+//! is the authority.
 //!
 //! Invariant: requeue is offered only where the store accepts it and the relay can send the event.
 

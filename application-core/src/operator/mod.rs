@@ -4,6 +4,9 @@
 //! Every action goes through the pipeline in `action.rs`, whose transactional half is [`execute`].
 //! `approval.rs` has the two-person rule, and `actions/` has one descriptor per file.
 //!
+//! A *principal* is an authenticated operator. A *disposition* is an action on one event, such as a
+//! requeue or a skip, and a *bulk action* applies one action to many events or held records.
+//!
 //! Invariant: nothing is read or changed before the principal's permissions, destinations and
 //! tenants are checked here. An event that a principal may not see is reported as not found.
 

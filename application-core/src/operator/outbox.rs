@@ -1,9 +1,7 @@
 //! Permissions and approvals of the actions on events, the outbox, held records, bulk actions and
 //! replays.
 //!
-//! A *principal* is an authenticated operator, and its *reach* is the destinations and tenants that
-//! its roles cover. A destructive action needs a ticket reference or, for many items, a second
-//! operator's approval.
+//! A destructive action needs a ticket reference or, for many items, a second operator's approval.
 //!
 //! `seen` reads an event, and fails with `Denial::Unknown` if the principal may not see it.
 //! `SecondOperator`'s `other_than` names the operator whom the principal must not be.

@@ -1,5 +1,4 @@
-//! Audited access to event payloads, for a *principal*: an authenticated operator. An event is
-//! stored as its *envelope*, a JSON document that contains the payload.
+//! Audited access to the payloads in events' envelopes.
 //!
 //! Invariant: every read of a payload is audited in the transaction that reads it.
 

@@ -1,5 +1,4 @@
-//! Lists the records that consumers could not apply: those that are *held* for an operator, and
-//! those that are retrying automatically.
+//! Lists the held and retrying records of consumers.
 //!
 //! Invariant: a filter applies before the page's limit, also in a store that cannot filter.
 

@@ -1,7 +1,5 @@
-//! The two-person rule for a republish, the bulk action that sends delivered events again.
-//!
-//! Consumers discard a resent event as a duplicate only within its *requeue horizon*, a period
-//! after its append. Past that, the approver must differ from the operator who starts it.
+//! The two-person rule for a republish. Consumers discard a resent event as a duplicate only within
+//! its requeue horizon. Past that, the approver must differ from the operator who starts it.
 
 use super::approval::is_second_operator;
 use super::ports::{Refusal, StoredBulk};

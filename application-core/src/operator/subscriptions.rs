@@ -1,6 +1,4 @@
-//! Authorization of the operator views and actions for subscriptions, which are named consumers of
-//! a topic. A *principal* is an authenticated operator. A *stored* record is one that a consumer
-//! keeps in the database, because it is *held* for an operator or waits for a retry.
+//! Authorization of the operator views and actions for subscriptions.
 //!
 //! Invariant: a topic mixes tenants, so a principal limited to some tenants or destinations sees no
 //! subscription.

@@ -1,9 +1,5 @@
-//! Validates an event before the relay sends it.
-//! A corrupt or invalid one goes to HOLD, an expired one to EXHAUSTED.
-//!
-//! The *envelope* is the stored JSON document with an event's metadata and payload. Its *contract*
-//! is its versioned type, which has a schema and a *requeue horizon*: how long after its append the
-//! event may be sent again. A *pin* is the registry schema that a wire format such as Avro uses.
+//! Validates an event before the relay sends it. A corrupt or invalid one goes to HOLD, an expired
+//! one to EXHAUSTED. A *pin* is the registry schema that a wire format such as Avro uses.
 //!
 //! Invariant: a published event has the bytes that its writer committed, and satisfies its schema.
 

@@ -1,8 +1,5 @@
 //! Builds the report of `countersign status`: the deployment's components, and its problems with
-//! their next steps.
-//!
-//! A *finding* is a health problem with a stable code. A *principal* is the authenticated caller,
-//! who may be limited to some tenants or destinations (logical names of topics).
+//! their next steps. The caller may be limited to some tenants or destinations.
 //!
 //! Invariant: a problem is a finding of [`crate::health`]. Findings that the store can show are
 //! derived when the status is read, so they need no running relay. The others are those that the

@@ -1,7 +1,4 @@
 //! The store's port for the status of the whole deployment.
-//!
-//! A *finding* is a health problem with a stable code. An *adopted table* is an application's own
-//! outbox table that the relay publishes.
 
 use crate::health::jobs::Depth;
 use crate::health::{About, Finding, SubscriptionHealth};

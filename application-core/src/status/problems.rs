@@ -1,7 +1,5 @@
 //! Builds the problem list of `countersign status`: merges the findings derived from the store with
-//! those that relays saved, drops duplicates, and sorts causes first. A *finding* is a health
-//! problem with a stable code. *Reconciliation* checks that events reached their topics and
-//! subscriptions, and keeps an *account* of the results for each of those.
+//! those that relays saved, drops duplicates, and sorts causes first.
 
 use super::advice::{self, Step};
 use super::snapshot::Snapshot;

@@ -1,8 +1,5 @@
-//! Tests which problems `countersign status` lists for a snapshot of a deployment.
-//!
-//! A *finding* is a problem with a stable code, which a relay reports or the store shows. `TROUBLE`
-//! is the code for failed events, and `FENCED` for a pause. An *account* has the results of
-//! reconciliation, which checks that events reached a topic or a subscription.
+//! Tests which problems `countersign status` lists for a snapshot of a deployment. `TROUBLE` is the
+//! code for failed events, and `FENCED` for a pause.
 
 use super::limited::Share;
 use super::{Problem, Snapshot, Status};

@@ -1,5 +1,4 @@
-//! The self-contained form in which a consumer keeps a record whose value is not an envelope, the
-//! outbox's own JSON document of metadata and payload.
+//! The self-contained form in which a consumer keeps a record whose value is not an envelope.
 //!
 //! Such a record has part of its meaning in its headers. Holds, retries and dead letters keep only
 //! a [`Record`](crate::inbox::ports::Record)'s value, so the whole original is packed into that

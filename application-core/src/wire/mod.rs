@@ -1,9 +1,6 @@
 //! Wire formats: how a stored event becomes a broker record, and how a consumer keeps such a
 //! record.
 //!
-//! An event is stored as an *envelope*: a JSON document with its metadata and payload. Its
-//! *contract* is its versioned type, and its *destination* is a logical name for a topic.
-//!
 //! Invariant: a record is a pure function of the stored event, the format that the event was
 //! appended under, and its immutable contract. Every attempt and every resend therefore has the
 //! same key, value and headers.

@@ -2,6 +2,9 @@
 //!
 //! Data goes to standard output and messages to standard error.
 //! The composition root supplies every connection.
+//!
+//! `docs/guides/concepts.md`, `docs/components/nats-operations.md` and the modules of
+//! `application-core` define the shared terms.
 #![forbid(unsafe_code)]
 
 mod command;

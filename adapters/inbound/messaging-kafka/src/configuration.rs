@@ -1,5 +1,4 @@
-//! A subscription's configuration, and the librdkafka settings derived from it. A *subscription*
-//! is a named consumer of one topic, and a *member* is one of its processes in the consumer group.
+//! A subscription's configuration, and the librdkafka settings derived from it.
 //!
 //! Invariant: the timing of offset commits and the handling of out-of-range offsets are not
 //! configurable.

@@ -1,7 +1,5 @@
-//! The public consumer: its builder and its entry point.
-//!
-//! It wraps a [`Member`], one process of a subscription, which holds the handlers and the *inbox*:
-//! the database tables that record applied events, so that duplicates are discarded.
+//! The public consumer: its builder and its entry point. It wraps a [`Member`], which holds the
+//! handlers and the inbox.
 
 use crate::configuration::{ClientSettings, Configuration};
 use crate::member::KafkaMember;

@@ -1,5 +1,7 @@
 //! Consumes one Kafka topic for one consumer.
 //!
+//! `docs/guides/concepts.md` and `library-consumer` define the terms that the modules share.
+//!
 //! `library-consumer` runs the subscription, and this crate is its source of records (`source`).
 //! `KafkaConsumer::run` waits until its database may join the group (`ownership`), and reads any
 //! previous topics first (`moves`). Each session has one Kafka client. One thread polls it

@@ -1,6 +1,6 @@
 //! Copies a Kafka message into the inbox's record.
 //!
-//! A message in any other format is copied with all of its headers, and is decoded later.
+//! A message that is not an envelope is copied with all of its headers, and is decoded later.
 
 use application_core::inbox::ports::{Headers, Record};
 use application_core::wire::{Captured, ORIGIN_HEADER, metadata};

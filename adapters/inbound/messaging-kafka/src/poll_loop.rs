@@ -1,6 +1,5 @@
-//! Runs one *session*, the life of one Kafka client in the consumer group: creates the client, and
-//! polls it on a thread of its own until the consumer stops or must rejoin. The consumer fails if
-//! that thread hangs.
+//! Runs one session: creates the client, and polls it on a thread of its own until the consumer
+//! stops or must rejoin. The consumer fails if that thread hangs.
 
 use crate::configuration::ClientSettings;
 use crate::expiry;

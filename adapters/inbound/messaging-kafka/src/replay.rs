@@ -1,5 +1,4 @@
-//! Connects the replay use case to Kafka. A *replay* is an operator's request to consume a range of
-//! a subscription's topic, or of its dead-letter topic, again.
+//! Connects the replay use case to Kafka.
 //!
 //! The use case decides what to do. For each request it opens a session here, which looks up the
 //! range's offsets, counts its records for the preview, and consumes them with a second [`Member`].

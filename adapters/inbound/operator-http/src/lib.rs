@@ -1,6 +1,9 @@
 //! The operator HTTP API and its client, the web console, the session endpoint and the local status
 //! socket.
 //!
+//! `docs/guides/concepts.md` and the modules of `application-core` define the shared terms, and
+//! `application-core/sessions/src/lib.rs` those of command sessions.
+//!
 //! Invariant: the local Unix socket is read-only and open only to the process's own user. On the
 //! operator endpoint, everything but the sign-in page, static assets and runbooks needs a
 //! principal.

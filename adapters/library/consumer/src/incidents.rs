@@ -2,9 +2,8 @@
 //! memory, and a filter that matches no record. The partitions note them here, and the session's
 //! monitor saves them in the store for the status.
 //!
-//! A *member* is one process of a subscription, and its filter selects the event types that it
-//! consumes. The store has one *incident* for each subscription and problem code. Saving a `detail`,
-//! which is the incident's text, opens it, and saving `None` ends it.
+//! The store has one *incident* for each subscription and problem code. Saving a `detail`, which is
+//! the incident's text, opens it, and saving `None` ends it.
 
 use crate::log::report;
 use crate::member::Member;

@@ -1,5 +1,8 @@
 //! Runs a subscription, whatever its records come from.
 //!
+//! `docs/guides/concepts.md` defines the terms that the modules share. A *member* is one process of
+//! a subscription, and a *checkpoint* is an offset that is saved in the database.
+//!
 //! A `Member` of a consumer group reads one topic through one port (`source`), as a series of
 //! sessions (`supervisor`). Each session first has the store accept the topic (`attach`), and then
 //! reports its lag (`monitor`). The source fills a buffer for each partition that it owns, within

@@ -1,6 +1,5 @@
-//! The settings and dependencies of one *member*, which is one process of a consumer group,
-//! whatever its source. A *replay* is an operator's request to consume a range of a topic again. It
-//! runs as a second member in a group of its own, beside the subscription's normal (*live*) one.
+//! The settings and dependencies of one member, whatever its source. A replay runs as a second
+//! member in a group of its own, beside the subscription's normal (*live*) one.
 
 use crate::incidents::Incidents;
 use crate::mode::ByKey;

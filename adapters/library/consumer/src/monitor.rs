@@ -1,10 +1,6 @@
 //! Measures a session's lag, and reports it to the store with the reason for any stall. The store's
 //! answer shows whether the subscription was reset, paused or resumed.
 //!
-//! A *session* is one period of group membership, for one topic identity and one count of resets;
-//! those form its *stamp*. A *checkpoint* is an offset saved in the database. *Peers* are the other
-//! members of the group, which can accept other contracts during a rolling deploy.
-//!
 //! Invariant: offsets are reported only for the topic that the session is attached to.
 
 use crate::changes::Changes;

@@ -1,6 +1,5 @@
 //! The task that processes one partition: it applies batches in order, or feeds the scheduler that
-//! delivers by key. Between batches it retries *released* records, which the inbox held until an
-//! operator asked for a retry.
+//! delivers by key. Between batches it retries the held records that an operator has released.
 //!
 //! Invariant: the next batch is taken from the queue only after the previous one is finished, which
 //! frees its memory. A stopped worker finishes its batch or rolls it back.

@@ -1,6 +1,5 @@
-//! Serves operators' requests for *replays*, which consume a range of a subscription's topic, or of
-//! its dead-letter topic, again. The subscription's normal consumer, called *live*, keeps running
-//! meanwhile.
+//! Serves operators' requests for replays of a subscription's topic or dead-letter topic. The
+//! subscription's normal consumer, called *live*, keeps running meanwhile.
 
 use crate::log::report;
 use crate::member::Member;

@@ -2,8 +2,7 @@
 //! outbox event router.
 //!
 //! A `Captured` is a record with its original headers and value. A *framed* value starts with a
-//! schema registry's id. A `Trouble` is the reason why a record is *held*, that is, stored for an
-//! operator instead of being applied.
+//! schema registry's id. A `Trouble` is the reason why a record is held.
 //!
 //! Invariant: such a record is skipped only if its type is known and not mapped.
 //! Otherwise it is applied or held.

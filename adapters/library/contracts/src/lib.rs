@@ -1,6 +1,8 @@
 //! Event contracts: their files, the append-only lock, the envelope decoder, and the relay's view
 //! of them.
 //!
+//! `docs/guides/concepts.md` defines the terms that the modules share.
+//!
 //! Invariant: a payload is defined by its schema, and a published version never changes.
 //! Checks report all problems at once.
 #![forbid(unsafe_code)]

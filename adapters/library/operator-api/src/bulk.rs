@@ -1,9 +1,5 @@
-//! The filter and the progress of a bulk action, which applies one operator action (its
-//! *disposition*) to many events or held records. It is *previewed* first, which fixes its
-//! selection, and changes nothing until it is applied.
-//!
-//! A *held record* is one that a consumer could not apply and has stored. A *parked* event waits
-//! behind a failed event of its aggregate. To *republish* is to send delivered events again.
+//! The filter and the progress of a bulk action. It is previewed first, which fixes its selection,
+//! and changes nothing until it is applied.
 
 use crate::bulk_records::{RecordFilter, Requested};
 use crate::republish::Republish;

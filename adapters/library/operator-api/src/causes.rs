@@ -1,5 +1,4 @@
-//! Failed events, grouped by cause. A failed event *blocks* the later events of its aggregate,
-//! which are *parked* behind it.
+//! Failed events, grouped by cause.
 
 use crate::timestamp;
 use application_core::operator::ports::Group;

@@ -1,5 +1,4 @@
-//! Erasures: the deletion of all events and held records of an aggregate or a tenant. A *held
-//! record* is one that a consumer could not apply and has stored.
+//! Erasures: the deletion of all events and held records of an aggregate or a tenant.
 
 use crate::schema::{one_of, query_parameters};
 use crate::timestamp;

@@ -1,6 +1,7 @@
 //! Request and response types of the operator API, shared by its server and the CLI.
 //!
 //! The doc comments of these types are the descriptions in the OpenAPI document.
+//! `docs/guides/concepts.md` and the modules of `application-core` define the shared terms.
 #![forbid(unsafe_code)]
 
 pub mod action_names;

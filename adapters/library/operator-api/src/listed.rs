@@ -1,6 +1,5 @@
-//! Bulk actions on events or held records that are listed by id. A *held record* is one that a
-//! consumer could not apply and has stored. Each id comes with the version that the operator saw,
-//! so that an item which has changed since is left alone.
+//! Bulk actions on events or held records that are listed by id. Each id comes with the version
+//! that the operator saw, so that an item which has changed since is left alone.
 
 use crate::schema::one_of;
 use crate::wire::{Reasons, requests};

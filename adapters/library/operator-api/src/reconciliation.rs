@@ -1,6 +1,5 @@
-//! Responses about reconciliation, which checks that each event was published to its topic and
-//! consumed by its subscriptions. An *account* is the result for one destination's publication, or
-//! for one subscription. A *discrepancy* is a missing event, or a record without an event.
+//! Responses about reconciliation. A *discrepancy* is a missing event, or a record without an
+//! event.
 
 use crate::schema::query_parameters;
 use crate::timestamp;

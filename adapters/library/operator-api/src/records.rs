@@ -1,7 +1,4 @@
 //! The filters and counts that the lists of held and retrying records share.
-//!
-//! A consumer stores a record that it cannot apply, and either retries it after a backoff or
-//! *holds* it for an operator.
 
 use crate::schema::query_parameters;
 use application_core::operator::ports::records;

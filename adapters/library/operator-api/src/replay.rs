@@ -1,6 +1,4 @@
-//! Replays: consuming part of a topic again. A replay normally ignores the events that the
-//! consumer's inbox has. One that *reprocesses* them runs under a new *effect generation*, for
-//! which the inbox has no events yet.
+//! Requests and responses for replays.
 
 use crate::bulk::describe_filter;
 use crate::bulk_records::Requested;

@@ -1,7 +1,5 @@
-//! The state and lag of subscriptions, which are the consumers that Countersign runs or monitors.
-//!
-//! A consumer *stores* a record that it cannot apply in the database, where the record is either in
-//! backoff or *held* for an operator. A *receipt* is the inbox's row for an applied event.
+//! The state and lag of the subscriptions that Countersign runs or monitors. A *receipt* is the
+//! inbox's row for an applied event.
 
 use crate::attempts::RetryLine;
 use crate::dead_letters::DeadLetterCount;

@@ -1,8 +1,5 @@
 //! Queries and responses for the list of failed events, an event's details and the outbox's status.
-//!
-//! A *parked* event waits behind a failed event of its aggregate. An event's *delivery generation*
-//! grows with each requeue. Attributes such as `as = Story` keep the names that the API has
-//! released.
+//! Attributes such as `as = Story` keep the names that the API has released.
 //!
 //! Invariant: none of these types carries a payload.
 

@@ -1,8 +1,6 @@
-//! Measures reading and checking a large bundle: `cargo run --release -p outbound-contract-asyncapi
-//! --example many`.
-//!
-//! A *bundle* is a folder of `AsyncAPI` documents (*contracts*) for NATS that import each other.
-//! Checking it yields a proof, whose time is the column `prove s`.
+//! Measures reading and checking a large bundle:
+//! `cargo run --release -p outbound-contract-asyncapi --example many`. The column `prove s` is the
+//! time that the bundle's proof takes.
 //!
 //! It reports CPU time, which other load on the machine hardly affects. Each contract has ten
 //! channels, a stream and a consumer, and sends on five of the channels to the next contract, to

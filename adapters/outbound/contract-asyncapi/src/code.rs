@@ -1,6 +1,5 @@
-//! The codes of the problems (*findings*) that the checks of a bundle report. A *bundle* is a
-//! directory of AsyncAPI documents (*contracts*) for NATS, with a lock file of their digests. The
-//! descriptions use the field names of AsyncAPI, NATS and the `x-nats-contract` extension.
+//! The codes of the findings that the checks of a bundle report. The descriptions use the field
+//! names of AsyncAPI, NATS and the `x-nats-contract` extension.
 //!
 //! Invariant: a code never changes its name or meaning. `docs/reference/nats-codes.md` has the same
 //! list, and each code has a failing and a passing fixture.

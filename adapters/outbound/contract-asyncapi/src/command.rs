@@ -1,8 +1,5 @@
-//! The offline `countersign bundle` subcommands. A bundle is a directory of AsyncAPI contracts for
-//! NATS, with a lock file of their digests. Each subcommand returns its output as a [`Report`].
-//!
-//! A contract's *profile* is its `x-nats-contract` extension, and its *server binding* names the
-//! NATS deployment that it runs on. A *finding* is a violation of a rule.
+//! The offline `countersign bundle` subcommands. Each returns its output as a [`Report`]. A
+//! contract's *server binding* names the NATS deployment that it runs on.
 
 use crate::{
     Bundle, Finding, Generated, Language, Options, Refused, Resource, ResourcesError, sarif,

@@ -1,6 +1,4 @@
-//! Parses a bundle's YAML and JSON files, and follows the `$ref` references between them. A
-//! *bundle* is a directory with one AsyncAPI document (*contract*) for each application, and the
-//! files that they share. A *finding* is a reported problem.
+//! Parses a bundle's YAML and JSON files, and follows the `$ref` references between them.
 //!
 //! Invariant: a reference is followed only to a file that the bundle has.
 

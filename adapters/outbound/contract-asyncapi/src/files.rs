@@ -1,5 +1,4 @@
-//! Reads all files of a bundle (a directory of AsyncAPI contracts with a lock file) into memory,
-//! once.
+//! Reads all files of a bundle into memory, once.
 //!
 //! Invariant: no file outside the directory is opened, no symbolic link is followed, and memory is
 //! bounded by the limits here. Digests and documents come from the same bytes, so a concurrently

@@ -1,5 +1,4 @@
-//! `bundle init`: writes a starter bundle, or adds a profile (the `x-nats-contract` extension) to
-//! AsyncAPI documents. A *bundle* is a directory with one `asyncapi.yaml` for each application.
+//! `bundle init`: writes a starter bundle, or adds a profile to AsyncAPI documents.
 //!
 //! The channels and operations of other protocols than NATS are [`Ignored`]. They get no entry in
 //! the profile, and `other_members` returns the remaining ones.

@@ -1,5 +1,9 @@
 //! Contracts for NATS applications: AsyncAPI 3.1.0 documents with the `x-nats-contract` extension
-//! (the *profile*). They form a [`Bundle`], a directory with a lock file of its files' digests.
+//! (the *profile*). They form a [`Bundle`], a directory with one contract for each application, the
+//! files that they share, and a lock file of their digests. Its *model* is the contracts with their
+//! references resolved, and a *finding* is a problem that a check reports.
+//! `application-core/nats/src/lib.rs` defines interaction, pipeline, peer and branch, and
+//! `docs/components/nats-operations.md` the executor.
 //!
 //! Invariant: this crate opens no connection and no file outside that directory. A property that it
 //! reports as proved holds for every value that the contracts allow.

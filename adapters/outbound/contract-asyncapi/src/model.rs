@@ -1,5 +1,4 @@
-//! Joins each AsyncAPI document with its profile (the `x-nats-contract` extension) into the model
-//! that the rules check.
+//! Joins each AsyncAPI document with its profile into the model that the rules check.
 //!
 //! Invariant: building the model never fails. A missing or invalid part is omitted or stored as an
 //! error, for the relevant rule to report.

@@ -1,9 +1,5 @@
 //! The Rust types of the profile: the `x-nats-contract` extension, in which an AsyncAPI document
-//! says how it uses NATS.
-//!
-//! Each document is a *contract*. The *rules* are the checks of `bundle check`, in
-//! [`crate::rules`]. The *executor* is the part of Countersign that runs a contract's interactions
-//! and pipelines. A *peer* is a participant that receives requests or sends results.
+//! says how it uses NATS. The *rules* are the checks of `bundle check`, in [`crate::rules`].
 //!
 //! Invariant: a document is validated against `schemas/contract.schema.json` before it is
 //! deserialized, so a string field has one of the values that its comment lists. The rules check

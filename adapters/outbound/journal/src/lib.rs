@@ -1,6 +1,7 @@
 //! A hash-chained, append-only journal in one file. Appends are synced before they are
 //! acknowledged, and the whole file is validated on open. With the `broker` feature it is the
-//! relay's embedded broker.
+//! relay's embedded broker, whose terms `docs/guides/concepts.md` defines. A *head* is a position
+//! after a record: the record count, the file offset and the checksum.
 //!
 //! A journal is a file of records with one writer and any number of readers. Each record has at
 //! most [`MAX_RECORD_BYTES`], uses the binary Polymorph Data Encoding (PDE), and is chained to the

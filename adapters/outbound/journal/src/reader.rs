@@ -1,7 +1,5 @@
 //! Independent readers of a journal, each with its own descriptor and a fixed 1,024-byte buffer.
-//!
-//! A *head* is a position after a record: the record count, the file offset and the checksum. The
-//! writer *publishes* its head once the records before it are synced.
+//! The writer *publishes* its head once the records before it are synced.
 //!
 //! Invariant: every record is fully validated again when it is read. A [`Reader`] never reads past
 //! the published head, and an [`OfflineReader`] never past the history that it validated.

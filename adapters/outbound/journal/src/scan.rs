@@ -1,8 +1,5 @@
 //! Scans a journal sequentially through a fixed 1,024-byte buffer.
 //!
-//! PDE is the journal's binary encoding. A *head* is a position after a record: the record count,
-//! the file offset and the checksum.
-//!
 //! Invariant: a record is returned only after it passes the framing, PDE, integrity (checksum,
 //! chain, contiguity) and schema checks, in that order. No byte at or past the caller's limit is
 //! read. After an error the scanner does not advance, and returns the same error again.

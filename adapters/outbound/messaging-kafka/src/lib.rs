@@ -6,8 +6,6 @@
 //! `reports` collects the delivery reports into one outcome, which `kafka` classifies for the
 //! relay.
 //!
-//! The *relay* sends the outbox's events in *lanes*, one for each partition.
-//!
 //! Invariant: the acknowledged records of a lane are always a prefix of those sent. Two kinds of
 //! producer ensure this. A shared producer fails fatally rather than leave a gap. The isolated
 //! producer serves lanes that have failed, with one record in flight per lane and one record per

@@ -3,6 +3,8 @@
 //! A NATS *contract* declares operations, and the streams and consumers that they need. The
 //! *executor* coordinates an operation through a [`Connection`], and a [`Worker`] does one of its
 //! steps. Separately, [`jetstream`] lets the outbox publish its events to streams.
+//! `docs/guides/concepts.md` defines the outbox's terms, and `docs/components/nats-operations.md`
+//! those of operations.
 //!
 //! This file has the [`Provisioner`], which compares a contract's streams and consumers with those
 //! on the server, and creates missing ones.

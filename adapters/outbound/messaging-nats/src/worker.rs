@@ -1,5 +1,4 @@
-//! Runs a *peer*: a service that does one step of a NATS operation for the *executor*, which
-//! coordinates the operation. It pulls requests from its JetStream consumer, handles them and
+//! Runs a peer of NATS operations. It pulls requests from its JetStream consumer, handles them and
 //! publishes the results.
 //!
 //! Invariant: a request is acknowledged only after the stream has stored its result, and a pull

@@ -1,9 +1,8 @@
 //! Reads and writes the whole catalog for `contracts publish`, `preflight` and `dev`. The
 //! statements are those of `relay/catalog.rs` and its neighbours.
 //!
-//! The *catalog* is the published configuration. It has the *bindings*, each of which maps a
-//! logical destination to a topic, and the *contract versions*, which are event types with their
-//! schemas. *Append rules* are the conditions that they impose on a writer of events.
+//! The *catalog* is the published configuration. It has the bindings and the contract versions.
+//! *Append rules* are the conditions that they impose on a writer of events.
 
 use crate::{AppendRules, PostgresStore};
 use application_core::catalog::{Binding, Catalog, CatalogStore, ContractVersion, Version};

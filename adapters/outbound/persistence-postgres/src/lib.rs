@@ -1,6 +1,6 @@
 //! The outbox on PostgreSQL: its schema, the relay's side and the operators' side.
 //!
-//! `docs/guides/concepts.md` defines the terms that the modules share, such as lane and position.
+//! `docs/guides/concepts.md` and the modules of `application-core` define the shared terms.
 //!
 //! Invariant: every transaction sets its own isolation level and timeouts, so the store does not
 //! depend on session settings and works through a pooler. Applications add events through the SQL

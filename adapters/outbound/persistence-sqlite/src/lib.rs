@@ -1,5 +1,5 @@
-//! The outbox store for SQLite, in the same file as the application's tables.
-//! It serves operators, and the *relay*, which sends the outbox's events to the broker.
+//! The outbox store for SQLite, in the same file as the application's tables. It serves operators
+//! and the relay. `docs/guides/concepts.md` defines the terms that the modules share.
 //!
 //! Invariant: every write is one `BEGIN IMMEDIATE` transaction, and all pending events are in one
 //! queue. Events are appended only by the `countersign` client, in the application's transaction.

@@ -1,5 +1,4 @@
-//! Stores (*publishes*) the definitions that appends are checked against: *contracts*, which are
-//! versioned event types with their schemas, and the *destinations* to which their events go.
+//! Publishes the contracts and destinations that appends are checked against.
 
 use crate::SqliteStore;
 use crate::errors::Fault;

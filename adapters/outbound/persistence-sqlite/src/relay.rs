@@ -1,7 +1,5 @@
-//! Implements the relay's store on SQLite. All pending events are in one *lane*, a queue that one
-//! worker leases at a time. The worker fetches events, *opens* a batch before it sends them, and
-//! *settles* the batch with the broker's answer. Operator actions increment the lane's *revision*
-//! (`Revision::acts`), which invalidates earlier fetches.
+//! Implements the relay's store on SQLite. All pending events are in one lane. Operator actions
+//! increment the lane's *revision* (`Revision::acts`), which invalidates earlier fetches.
 //!
 //! Invariant: repeating a stored write succeeds. Any other write needs the lease, or it is
 //! `Fenced`. A write that is based on a fetch needs that fetch's revision, or it is `Stale`.

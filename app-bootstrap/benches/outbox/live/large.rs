@@ -1,7 +1,5 @@
 //! The cost of an event in a large outbox, with the default sequence and with aggregates' versions.
-//!
-//! An event's *sequence* orders it within its aggregate, and is in the index `outbox_event_order`.
-//! It is either the aggregate's version, or by default the event's position in the outbox.
+//! An event's sequence is in the index `outbox_event_order`.
 //!
 //! The outbox is in a steady state: retention removes events as fast as the writers append them.
 //! The run changes server settings with `ALTER SYSTEM`, and resets them when it ends.

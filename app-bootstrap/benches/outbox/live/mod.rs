@@ -5,8 +5,7 @@
 //! affects both. Only one publisher runs at a time.
 //!
 //! A *subject* is one system under load, and a *figure* is one named measurement of it. Besides
-//! direct appends, Countersign is measured with an *adopted* table: a Debezium outbox table whose
-//! inserts it captures with a trigger.
+//! direct appends, Countersign is measured with an adopted Debezium table.
 
 pub(crate) mod large;
 mod subject;

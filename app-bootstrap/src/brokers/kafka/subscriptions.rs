@@ -1,6 +1,5 @@
-//! Creates the Kafka consumer of a *subscription*: an entry in the configuration whose events go to
-//! a webhook or to workers. An *external* subscription reads another service's topic instead of one
-//! of this outbox.
+//! Creates the Kafka consumer of a subscription. An *external* subscription reads another service's
+//! topic instead of one of this outbox.
 
 use crate::brokers::kafka::login::connection;
 use crate::config::{Profile, Subscription};

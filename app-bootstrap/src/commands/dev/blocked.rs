@@ -1,5 +1,4 @@
-//! Prints each failed event with the commands that resolve it. It blocks its aggregate, whose later
-//! events are *parked* until then, and those are printed too.
+//! Prints each failed event, the commands that resolve it, and the events parked behind it.
 
 use super::printable;
 use crate::runtime::process::ProcessTimer;

@@ -1,5 +1,4 @@
-//! Under `countersign dev`, stores the destinations and the *contracts* (event types with schemas)
-//! in the database whenever their files change. This is called *publishing* them.
+//! Under `countersign dev`, publishes the destinations and contracts whenever their files change.
 //!
 //! Invariant: the relay validates with an edited schema before the database accepts appends under
 //! it. Invalid files leave the published contracts in place.

@@ -1,6 +1,4 @@
-//! Reports how the *catalog* differs from the profile and its contract files. The catalog is what
-//! `contracts publish` has stored in the database: the destinations and the event types
-//! (contracts).
+//! Reports how the published catalog differs from the profile and its contract files.
 //!
 //! Besides failures and warnings, a finding can be `unpublished`, which the next `contracts
 //! publish` corrects, or `unpublishable`, which that command refuses although a relay can run with

@@ -1,6 +1,5 @@
 //! The rules that involve several keys of the `[nats]` table. The table has two uses: it connects
-//! the relay to JetStream destinations, and it configures the request and reply *operations* that a
-//! *bundle* of AsyncAPI contracts defines.
+//! the relay to JetStream destinations, and it configures the operations that a bundle defines.
 
 use crate::config::values::{Validation, Values};
 use crate::config::{jetstream, keys};

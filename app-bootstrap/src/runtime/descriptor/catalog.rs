@@ -1,6 +1,5 @@
-//! Reads the part of `countersign describe` that comes from the database: hashes of the contracts
-//! (event types), the revision of each destination's binding to its topic, and the authority. That
-//! is the system that publishes the events, and each change of it starts a new epoch.
+//! Reads the part of `countersign describe` that comes from the database: hashes of the contracts,
+//! the revision of each destination's binding to its topic, and the authority.
 
 use crate::release::evidence::digest;
 use application_core::operator::ports::OperatorView as _;

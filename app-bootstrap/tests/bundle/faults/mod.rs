@@ -1,8 +1,6 @@
 //! A NATS operation must reach one correct decision despite lost acknowledgements, full or emptied
 //! streams, bad results and killed executors. Here the real binary runs `inspect`, which asks three
-//! peers for their votes. Each request is a branch, and its fence is a number that rises with each
-//! attempt, so that a replaced worker's result is ignored. An executor is a process that runs
-//! operations, and the pipeline `approveSite` runs `inspect` and then publishes a notice.
+//! peers for their votes. The pipeline `approveSite` runs `inspect` and then publishes a notice.
 //!
 //! `cargo xtask faults` repeats each test on three-node clusters that lose their leader.
 

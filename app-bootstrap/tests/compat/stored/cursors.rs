@@ -1,5 +1,4 @@
-//! In a *session*, a client submits commands to a host, and reads the resulting updates in order.
-//! It saves its position, the *cursor*, with the hashes of the updates that it has applied. After
+//! A session's client saves its *cursor* with the hashes of the updates that it has applied. After
 //! an upgrade of the client and the host, those hashes must still match, or the client would stop.
 
 use super::scenario;

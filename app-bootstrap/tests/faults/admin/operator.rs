@@ -2,9 +2,6 @@
 //!
 //! Invariant: the operator acts only on what the product reports. A loss that the product does not
 //! report is never repaired, and so fails the run.
-//!
-//! Reconciliation is the product's job that looks for lost events. A subscription is a webhook
-//! consumer, and a *held* record is one that it could not deliver and stored for an operator.
 
 use super::application::Ids;
 use super::database::Sql;

@@ -1,8 +1,7 @@
 //! Events that are appended while the authority is CDC (Debezium), but no connector exists, are
 //! never published. Retention must keep them, and an operator can requeue them once the relay
-//! (`POLLING_V2`) is the authority again. The *authority* is the system that publishes the outbox,
-//! and `outbox epoch` changes it. That command needs appends to be frozen, and the number of the
-//! current epoch, which each change increases.
+//! (`POLLING_V2`) is the authority again. `outbox epoch` changes the authority. It needs appends to
+//! be frozen, and the number of the current epoch, which each change increases.
 
 use super::{
     NOTHING_PENDING, append_numbered, assert_fails, assert_numbered_in_order, execute, value,

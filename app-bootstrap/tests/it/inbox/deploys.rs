@@ -2,8 +2,7 @@
 //! must not skip an event that a running peer accepts. Each replica records its contracts as a
 //! filter in `inbox_filter`.
 //!
-//! The old replica has the `NARROW` list, and the new one the `WIDE` list. The *log* is the table
-//! that replaces Kafka when PostgreSQL is the broker.
+//! The old replica has the `NARROW` list, and the new one the `WIDE` list.
 
 use super::rust_consumer::{Revenue, configuration};
 use super::topics::fixture::{

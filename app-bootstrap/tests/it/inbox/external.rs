@@ -2,9 +2,6 @@
 //! `id` rule says where a record without an id gets one: `json:/n` is the value's field `n`, and
 //! `offset` is its place in the topic. `Reader` is the fixture for such tests.
 //!
-//! A *held* record is one that could not be delivered. It is stored in `inbox_hold` for an
-//! operator, and the later records of its key are stored behind it.
-//!
 //! `produce_numbered(partition, n)` writes the record `{"n": n}`.
 
 use crate::app::{LIMIT, TestApp, eventually};

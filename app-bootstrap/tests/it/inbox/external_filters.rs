@@ -1,8 +1,6 @@
 //! On another team's topic, a subscription skips a record of an unlisted type even if it is
 //! unreadable. It holds an unreadable record that it may need, and one that has Countersign's own
 //! fields or headers but is not a valid event.
-//!
-//! To *hold* a record is to store it in `inbox_hold` for an operator.
 
 use super::external::Reader;
 use crate::app::eventually;

@@ -3,8 +3,7 @@
 //!
 //! Those values reach a webhook as HTTP headers, here called its *metadata*. `Reader` is the
 //! subscription `billing` with a producer for its topic, and `reader.send` takes a key, a value and
-//! headers. A *held* record is one that could not be delivered. It is stored in `inbox_hold` for an
-//! operator, and the later records of its key are stored behind it.
+//! headers.
 
 use super::external::Reader;
 use crate::app::TestApp;

@@ -2,10 +2,8 @@
 //! aggregate from its key, and its event id from a header or the `id` rule. Two different records
 //! with one id are an `IDENTITY_COLLISION`.
 //!
-//! A contract is an event type, and the `id` rule is the setting that says where an id comes from.
-//! `Reader` is the subscription `billing` with a producer for its topic, and `reader.send` takes a
-//! key, a value and headers. A *held* record is one that could not be delivered. It is stored in
-//! `inbox_hold` for an operator, and the later records of its key are stored behind it.
+//! The `id` rule is the setting that says where an id comes from. `Reader` is the subscription
+//! `billing` with a producer for its topic, and `reader.send` takes a key, a value and headers.
 
 use super::external::Reader;
 use crate::history::erasure::{dump_contains, erase};

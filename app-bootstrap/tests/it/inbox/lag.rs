@@ -1,8 +1,7 @@
 //! `status` reports `CONSUMER_LAG`, with the severity `ticket`, for a subscription that is far
 //! behind. It does not if the subscription is paused, or still reads the backlog that it found when
-//! it was created. Lag also must not slow down reconciliation, the job that looks for lost events.
+//! it was created. Lag also must not slow down reconciliation.
 //!
-//! The *log* is the table that replaces Kafka when PostgreSQL is the broker.
 //! `append(&app, prefix, n, k)` appends `n` events that cycle through `k` aggregates, named
 //! `prefix-0`, `prefix-1` and so on.
 

@@ -2,11 +2,9 @@
 //! stays accurate. Five failing keys open the circuit breaker, which treats the failures as an
 //! outage and sends only probe requests.
 //!
-//! A *held* record is one that could not be delivered. It is stored in `inbox_hold` for an
-//! operator, and the later records of its key are stored behind it. `append(&app, prefix, n, k)`
-//! appends `n` events that cycle through `k` aggregates, named `prefix-0`, `prefix-1` and so on.
-//! `receiver.answer` chooses each response from the event's aggregate and the number of earlier
-//! requests.
+//! `append(&app, prefix, n, k)` appends `n` events that cycle through `k` aggregates, named
+//! `prefix-0`, `prefix-1` and so on. `receiver.answer` chooses each response from the event's
+//! aggregate and the number of earlier requests.
 
 use super::topics::fixture::{await_row_count, await_subscription, query_column, run_audited};
 use crate::app::{TestApp, eventually};

@@ -2,10 +2,8 @@
 //! reports how many it will deliver and has delivered, and has the retries and the rate limit of
 //! live delivery.
 //!
-//! The *log* is the table that replaces Kafka when PostgreSQL is the broker. A *held* record is one
-//! that could not be delivered. It is stored in `inbox_hold` for an operator, and the later records
-//! of its key are stored behind it. `append(&app, prefix, n, k)` appends `n` events that cycle
-//! through `k` aggregates, named `prefix-0`, `prefix-1` and so on.
+//! `append(&app, prefix, n, k)` appends `n` events that cycle through `k` aggregates, named
+//! `prefix-0`, `prefix-1` and so on.
 
 use super::topics::fixture::{await_row_count, await_subscription, query_column, run_audited};
 use crate::app::{Serving, TestApp, eventually};

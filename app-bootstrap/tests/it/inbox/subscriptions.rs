@@ -1,7 +1,5 @@
 //! A webhook subscription posts each event with a signature and retries after a 503. It holds an
 //! event that gets a 422, and skipping that event needs an approval.
-//!
-//! To *hold* an event is to store it for an operator, who can retry or skip it.
 
 mod brokers;
 mod certificates;

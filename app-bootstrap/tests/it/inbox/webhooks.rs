@@ -4,9 +4,7 @@
 //!
 //! `append(&app, prefix, n, k)` appends `n` events that cycle through `k` aggregates, named
 //! `prefix-0`, `prefix-1` and so on. `receiver.answer` chooses each response from the event's
-//! aggregate and the number of earlier requests. A *held* record is one that could not be
-//! delivered. It is stored in `inbox_hold` for an operator, and the later records of its key are
-//! stored behind it.
+//! aggregate and the number of earlier requests.
 
 use crate::app::{TestApp, consumer, eventually, within};
 use crate::receiver::{Receiver, append};

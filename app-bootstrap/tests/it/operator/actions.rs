@@ -2,8 +2,7 @@
 //! HTTP API, and each writes the same audit row. `developer` is the operator whose token a
 //! development relay prints.
 //!
-//! A failed event is `EXHAUSTED` if Kafka rejected it, or `HOLD` if it is invalid. Later events of
-//! its aggregate are *parked* behind it. `TROUBLE` is the code that reports failed events.
+//! `TROUBLE` is the code that reports failed events.
 
 use crate::EXIT_REJECTED;
 use crate::app::{PARTITIONS, Serving, TestApp, eventually};

@@ -1,9 +1,6 @@
 //! An operator can resolve a deploy that appended invalid payloads with only `countersign status`
 //! and its runbook. The tests run the runbook's own commands, which compensate or skip the failed
-//! events in bulk.
-//!
-//! To *compensate* an event is to replace it with a corrected one, which takes its place in the
-//! aggregate's order. An event's id is `e-SEQUENCE-N`, where its aggregate is `order-N`.
+//! events in bulk. An event's id is `e-SEQUENCE-N`, where its aggregate is `order-N`.
 
 use super::actions::operator_api;
 use crate::EXIT_REJECTED;

@@ -3,9 +3,6 @@
 //! declares that it validated the payload. `request-ids = "normalize"` rewrites an invalid
 //! correlation or causation id instead of rejecting it with SQLSTATE `CS001`. `aggregate-lock = "off"`
 //! lets an aggregate's writers append at the same time.
-//!
-//! A sequence is the aggregate's version, which the writer supplies. A setting is *published* when
-//! `contracts publish` stores it in the database.
 
 use crate::app::TestApp;
 use crate::inbox::topics::fixture::audit_details;

@@ -1,8 +1,7 @@
 //! The relay keeps delivering in order with a busy aggregate, many or added partitions, and
 //! thousands of failed events. The operator's pages stay fast too.
 //!
-//! `outbox_window` has a row for each batch when it is opened, and one when it is settled. Events
-//! behind a failed event of their aggregate are *parked*.
+//! `outbox_window` has a row for each batch when it is opened, and one when it is settled.
 
 use crate::app::{LIMIT, PARTITIONS, TestApp, consumer, eventually, within};
 use crate::operator::actions::{app, operator_api};

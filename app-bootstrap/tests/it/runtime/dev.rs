@@ -2,9 +2,7 @@
 //! edited contracts, and `contracts publish --offline` and `migrate --sql` need no broker. `dev`
 //! marks its database with a row in `outbox_development`, which production refuses.
 //!
-//! A contract is a versioned event type with a JSON Schema. Events behind a failed event of their
-//! aggregate are *parked*. `receiver::append(&app, prefix, n, k)` appends `n` events that cycle
-//! through `k` aggregates.
+//! `receiver::append(&app, prefix, n, k)` appends `n` events that cycle through `k` aggregates.
 
 use crate::app::{PARTITIONS, TestApp, eventually, signal};
 use crate::receiver::{self, Receiver};

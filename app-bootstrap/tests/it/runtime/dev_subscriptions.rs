@@ -1,9 +1,7 @@
 //! `countersign dev` runs subscriptions as `serve` does, and hands their stored records over to it.
 //!
-//! `dev` uses a table, `outbox_log`, as its broker instead of Kafka. A *held* record is one that
-//! could not be delivered. It is stored in `inbox_hold` for an operator, and the later records of
-//! its key are stored behind it. `append(&app, prefix, n, k)` appends `n` events that cycle through
-//! `k` aggregates, named `prefix-0`, `prefix-1` and so on.
+//! `dev` uses a table, `outbox_log`, as its broker instead of Kafka. `append(&app, prefix, n, k)`
+//! appends `n` events that cycle through `k` aggregates, named `prefix-0`, `prefix-1` and so on.
 
 use crate::app::{Serving, TestApp};
 use crate::inbox::topics::fixture::{

@@ -1,10 +1,6 @@
 //! A webhook gets the same envelope whatever the topic's wire format, so deduplication, holds, dead
 //! letters and replays work in all of them. A record without a contract gets one from the
 //! subscription's mapping.
-//!
-//! The envelope is the JSON document with an event's payload and metadata, and a contract is its
-//! event type. A *held* record is one that could not be delivered. It is stored in `inbox_hold` for
-//! an operator, and the later records of its key are stored behind it.
 
 use crate::app::{LIMIT, TestApp};
 use crate::inbox::topics::fixture::{Billing, await_row_count, query_column, run_audited};

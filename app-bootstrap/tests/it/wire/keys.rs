@@ -1,7 +1,5 @@
 //! With `key = "aggregate-id"`, the record key decides an event's partition and order, even across
 //! aggregate types. That still holds when `rebind` reassigns pending events to added partitions.
-//!
-//! An event is *parked* while it is blocked behind a failed event with the same key.
 
 use super::{REASON, add_contract, configure, read, sql, wait_for, wait_until_delivered};
 use crate::app::{PARTITIONS, TestApp};

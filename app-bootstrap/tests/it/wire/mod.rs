@@ -1,7 +1,5 @@
 //! Tests of the wire formats, which decide how an event becomes a Kafka record's key, value and
 //! headers. This file has the helpers that they and other tests share.
-//!
-//! A contract is a versioned event type, and the profile is the app's `countersign.toml`.
 
 pub(crate) mod consumers;
 mod headers;

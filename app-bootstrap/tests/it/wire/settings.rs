@@ -1,9 +1,8 @@
 //! A destination's format can change only while it has no unresolved events, and its key only with
 //! a new topic. A locked contract's event type and tombstone setting cannot change.
 //!
-//! A destination is the logical name of a topic. Its settings in the profile (`countersign.toml`)
-//! take effect when `contracts publish` stores them in the database. A contract is a versioned
-//! event type, and is locked once `contracts.lock` lists it.
+//! A destination's settings take effect with `contracts publish`. A contract is locked once
+//! `contracts.lock` lists it.
 
 use super::{
     PAYLOAD, REASON, Sent, add_contract, append, assert_fails, configure, read, resend, sql,

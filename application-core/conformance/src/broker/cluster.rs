@@ -1,6 +1,5 @@
 //! The fake Kafka cluster: partitions that deduplicate by producer sequence number, and a network
-//! with seeded faults. A partition is identified by the number of its lane, the part of the outbox
-//! that goes to it.
+//! with seeded faults. A partition is identified by the number of its lane.
 
 use crate::suite::Arrived;
 use crate::time::Time;

@@ -1,8 +1,7 @@
 //! Appends events to `FakeStore`, the in-memory outbox that the real stores are compared with.
 //!
-//! As in PostgreSQL, an append takes its position (its number in the outbox) and its unique keys at
-//! once, but the event becomes visible only on commit. A rollback frees the keys, and leaves a gap
-//! in the positions.
+//! As in PostgreSQL, an append takes its position and its unique keys at once, but the event
+//! becomes visible only on commit. A rollback frees the keys, and leaves a gap in the positions.
 
 use super::{Event, FakeStore};
 use crate::fixture::{CONTRACTS, Contract, DESTINATIONS};

@@ -1,8 +1,7 @@
 //! The fake store's `EventLog`, through which consumers read events without a broker.
 //!
-//! Each destination has a log: a list of outbox positions (event numbers), indexed by offset. The
-//! relay's `LogProducer` sends nothing. Instead, a batch is added to the log when the relay settles
-//! it, that is, records its result.
+//! Each destination has a log: a list of outbox positions, indexed by offset. The relay's
+//! `LogProducer` sends nothing. Instead, a batch is added to the log when the relay settles it.
 
 use super::{FakeStore, Tables};
 use application_core::inbox::ports::{

@@ -1,9 +1,5 @@
-//! An in-memory reference implementation of the outbox store.
-//!
-//! An event is numbered by its *position*, and belongs to a *lane*: the part of the outbox that
-//! goes to one partition. A relay worker leases a lane, *opens* a batch before sending it, and
-//! *settles* it with the result. Behind a failed event, later events with its ordering key are
-//! *parked* until an operator decides. An event is *resolved* once delivered or abandoned.
+//! An in-memory reference implementation of the outbox store. An event is *resolved* once delivered
+//! or abandoned.
 //!
 //! Invariant: every committed, unresolved event is in exactly one of `waiting`, `parked` or, for a
 //! failed event of an unordered contract, `deliveries`.

@@ -2,9 +2,8 @@
 //! The rules are in the core's `execute`; `Tx` supplies the storage. Features that the fake lacks,
 //! such as sign-in sessions, exports and replays, do nothing or are rejected.
 //!
-//! Events behind a failed event or a pause of their ordering key are *parked* outside their lane.
-//! An *epoch* is a period in which one system (the authority) publishes. An event may be resent
-//! only within its requeue horizon, `HORIZON` after its append.
+//! Events behind a failed event or a pause of their ordering key are parked outside their lane. The
+//! requeue horizon is `HORIZON`.
 
 use super::{FakeStore, StoreBug, Tables};
 use crate::fixture::{DESTINATIONS, HORIZON};

@@ -1,9 +1,5 @@
 //! The fake store's `RelayStore`: leases, fetches and writes.
 //!
-//! A *lane* holds the pending events of one partition, by *position* (their number in the outbox).
-//! A worker leases lanes, fetches their events, *opens* a batch before sending it, and *settles* it
-//! with the result. It *parks* events that a failed event or a pause of their key blocks.
-//!
 //! A lane's revision (`Revision::acts`) rises with an operator action or a new owner. A write is
 //! `Stale` if its fetch saw an older revision, and `Fenced` if the worker has lost the lease.
 

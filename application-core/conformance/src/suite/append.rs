@@ -1,7 +1,6 @@
 //! Cases for appending events. The golden vectors cover the syntax of each argument.
 //!
 //! `subject` is the store under test, and `Append::order("a")` is a valid event of the order `a`.
-//! An event's *position* is its number in the outbox. Its *sequence* is its aggregate's version.
 
 use super::helpers::{Worker, commit, commit_one, find, positions};
 use super::{Append, AppendError, StoreSubject};

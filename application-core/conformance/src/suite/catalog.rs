@@ -1,5 +1,4 @@
-//! The conformance case for the [`Catalog`] port, which stores (publishes) contracts and
-//! destinations. A contract is a versioned event type, and a destination maps it to a topic.
+//! The conformance case for the [`Catalog`] port, which publishes contracts and destinations.
 
 use application_core::relay::ports::{Catalog, Destination, Publication, PublishedContract};
 use application_core::store::StoreError;

@@ -1,9 +1,5 @@
 //! Helpers for the store cases. [`Worker`] performs the relay's steps one call at a time, so that a
 //! case can act between any two of them.
-//!
-//! The relay leases *lanes*, each of which holds the pending events of one partition by *position*
-//! (their number in the outbox). It fetches events, *opens* a batch before sending them, and
-//! *settles* the batch with the result. A *disposition* is an operator's decision about an event.
 
 use super::{Append, StoreSubject};
 use application_core::operator::ports::{

@@ -1,8 +1,7 @@
 //! Cases for an event's delivery history and the per-minute statistics.
 //!
-//! `subject` is the store under test, and a `Worker` plays the relay. It *opens* a numbered batch
-//! before a send, and *settles* it with the result. All events of one order share a *lane*, the
-//! queue of one partition. `subject.pass` simulates elapsed time, and `LEASE` is one minute.
+//! `subject` is the store under test, and a `Worker` plays the relay. All events of one order share
+//! a lane. `subject.pass` simulates elapsed time, and `LEASE` is one minute.
 
 use super::helpers::{
     LEASE, Worker, commit, commit_one, dispose, event_details, open, park, perform, positions,

@@ -3,9 +3,8 @@
 //! The handler of the inbox under test (`subject`) records each event's id as its effect, and fails
 //! for the id `bad` until `mend` is called. `subject.acts()` counts audited operator actions.
 //!
-//! A record that cannot be applied is *held* in the database, and later records of its key are
-//! *queued* behind it; both are answered with `Stored`. An operator's retry *releases* it to be
-//! applied again. The *purge horizon* is the time up to which `forget` has deleted inbox rows.
+//! A held record and the later records of its key are both answered with `Stored`. The *purge
+//! horizon* is the time up to which `forget` has deleted inbox rows.
 //!
 //! `event("e-1", "k", 1)` is the event `e-1` with the ordering key `k` at offset 1.
 

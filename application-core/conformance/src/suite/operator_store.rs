@@ -2,13 +2,9 @@
 //! retention. `subject.acts()` counts the audit log's rows, and `subject.pass()` simulates elapsed
 //! time.
 //!
-//! A *disposition* is an operator's decision about one event: hold, requeue, skip or compensate. It
-//! names the event's *generation*, which each requeue increments, and its row version. A *pause*
-//! stops delivery, and a *freeze* rejects appends. The *authority* is the system that publishes:
-//! the relay (`PollingV2`) or Debezium (`Cdc`). Each change of it starts a new *epoch*.
-//!
-//! A `Worker` plays the relay. It reads a lane, *opens* and *settles* numbered batches, and *parks*
-//! the events that a failed event or a pause blocks.
+//! A disposition (hold, requeue, skip or compensate) names the event's delivery generation and its
+//! row version. The authority is the relay (`PollingV2`) or Debezium (`Cdc`), and a `Worker` plays
+//! the relay.
 
 mod audit;
 mod bulk;

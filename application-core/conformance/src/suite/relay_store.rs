@@ -1,9 +1,7 @@
 //! Cases for the relay's store: leases, fetches and writes.
 //!
-//! A `Worker` plays the relay on the store under test (`subject`). It leases *lanes*, each holding
-//! one partition's pending events by *position* (their number in the outbox), and names as *busy*
-//! those with a batch in flight. It *opens* a batch before sending it, and *settles* it with the
-//! acknowledged events. It *exhausts* (fails) an event that it gives up, and *parks* the later
+//! A `Worker` plays the relay on the store under test (`subject`). It names as *busy* the lanes
+//! with a batch in flight. It *exhausts* (fails) an event that it gives up, and parks the later
 //! events of that ordering key. A write is `Fenced` if the worker has lost the lease, and `Stale`
 //! if an operator or another worker has changed the lane since the fetch.
 //!

@@ -1,12 +1,11 @@
 //! A consumer holds or dead-letters a record that fails by itself, and continues with other keys.
 //! During an outage that affects every record, it waits and holds nothing.
 //!
-//! A *held* record is stored, with the later records of its key behind it, until an operator
-//! *releases* it for another attempt. `effects()` lists the ids that the fake handler has applied.
+//! `effects()` lists the ids that the fake handler has applied.
 //!
 //! `event(id, key, offset)` builds a record, and its id selects its behavior. The handler fails on
 //! the ids in `bad()`: transiently (`Later`) if they start with `late`, and otherwise permanently.
-//! The consumer does not subscribe to `other`, and `tag…` has a second contract (event type).
+//! The consumer does not subscribe to `other`, and `tag…` has a second contract.
 
 use application_core::BrokerError;
 use application_core::inbox::consume::{Consume, DeadLetters, Observation, Observer, Reading};

@@ -3,8 +3,7 @@
 //! violation after `=>`.
 //!
 //! `play` runs one history from its `Plan`, in which `records` is the largest batch. The report has
-//! the first violation as its `finding`. The relay *opens* a batch in the store before sending it,
-//! and *settles* it with the result. It *parks* the events behind a failed one of their key.
+//! the first violation as its `finding`.
 
 mod subscriptions;
 

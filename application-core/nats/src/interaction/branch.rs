@@ -1,9 +1,8 @@
 //! The state machine of one branch of a NATS operation: a request to one peer, over one or more
 //! attempts.
 //!
-//! An *operation* asks several peers and gathers their results until a deadline. To *claim* a
-//! branch is to start an attempt, which expires with its lease. Each claim has a new fencing token
-//! (*fence*). A result must repeat it, so that a late result of an earlier attempt is ignored.
+//! To *claim* a branch is to start an attempt, which expires with its lease. Each claim has a new
+//! fence. A result must repeat it, so that a late result of an earlier attempt is ignored.
 
 /// The state of a branch. The first three are open; the others are terminal.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

@@ -1,7 +1,5 @@
-//! Counts the peers' results of a NATS operation as votes, and decides its outcome.
-//!
-//! An operation sends a request to several peers. A *branch* is one request to one peer, and is
-//! *open* until it reaches a terminal state. A *unit* holds one vote, and is a branch or a peer.
+//! Counts the peers' results of a NATS operation as votes, and decides its outcome. A *unit* holds
+//! one vote, and is a branch or a peer.
 
 use super::BranchState;
 use std::collections::BTreeMap;

@@ -2,8 +2,7 @@
 //! changes nothing. The plan maps rows to records and lists the topics. Each difference from the
 //! connector's output is a remark.
 //!
-//! Each topic gets a *destination*, the relay's name for it, and a *contract*, the event type under
-//! which the table's rows are appended.
+//! Each topic gets a destination, and a contract under which the table's rows are appended.
 
 use super::coverage::{Reader, TABLES};
 use super::translate::Translation;

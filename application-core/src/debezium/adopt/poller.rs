@@ -2,9 +2,8 @@
 //! marks rows as sent. The fence step makes the table reject the poller's updates and queue new
 //! rows, so that the import is complete.
 //!
-//! The rows are imported as events through a SQL view, which gives each row's record and status. A
-//! `Ticket` is the fencing token of the process that runs these steps (the cutover). The *switch*
-//! is the step at which the relay starts to publish the table, which is then *adopted*.
+//! The rows are imported as events through a SQL view, which gives each row's record and status.
+//! The *switch* is the step at which the relay starts to publish the table, which is then adopted.
 //!
 //! A step is called again until its outcome is `Done`. `NeedsPlatform` asks the operator for a
 //! change, and `locked` makes a step wait while another transaction keeps the table locked.

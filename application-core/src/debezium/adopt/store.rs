@@ -2,9 +2,8 @@
 //! the relay. A queued row is *released* (appended as an event), or *quarantined* if it cannot be
 //! published. Every method is one transaction and may fail with [`StoreError`].
 //!
-//! The *handover* from the table's Debezium connector runs as a *cutover*, a resumable procedure.
-//! A [`Ticket`] is its runner's fencing token, and to *commit* it makes it irreversible.
-//! A plan's *source* is the connector's slot and publication.
+//! The *handover* from the table's Debezium connector runs as a cutover, which is irreversible once
+//! it is *committed*. A plan's *source* is the connector's slot and publication.
 
 use super::{Mapping, Plan, Published, Route, Source, Table};
 use crate::audit::ActionContext;

@@ -1,7 +1,6 @@
 //! Runs the outbox on Debezium: creates, verifies, monitors and removes managed connectors. A gap
 //! means that a connector may have skipped events. A shadow is a trial connector that publishes to
-//! a topic of its own. An event is unconfirmed until it is found in its topic. The publication
-//! authority is the system that publishes, the relay or a connector, for a period called an epoch.
+//! a topic of its own. An event is unconfirmed until it is found in its topic.
 //!
 //! Invariant: nothing here changes the publication authority, recreates a slot or moves an offset.
 //! A suspected gap is stored, and only an audited backfill resolves it. Every operation is

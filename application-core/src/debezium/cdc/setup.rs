@@ -1,8 +1,5 @@
 //! Checks, creates, starts, updates and removes a CDC connector: the production one, or a shadow
-//! for a trial run.
-//!
-//! A *survey* is the database's report on its settings and destinations. A *gap* means that a
-//! connector may have skipped events. Its *epoch* is the period in which it publishes the outbox.
+//! for a trial run. A *survey* is the database's report on its settings and destinations.
 
 use super::config::{self, CONNECTOR_CLASS, MESSAGE_PREFIX};
 use super::{Cdc, CdcError, blocked};

@@ -1,6 +1,5 @@
-//! The context through which the steps of a cutover (a change of publisher) save their state and
-//! report progress. Each save carries a ticket, a fencing token that the store rejects once another
-//! process has taken over.
+//! The context through which the steps of a cutover save their state and report progress. Each save
+//! carries a ticket, which the store rejects once another process has taken over.
 
 use super::{Cutover, CutoverObserver, CutoverStore, Event, StepError, Ticket};
 use crate::audit::ActionContext;

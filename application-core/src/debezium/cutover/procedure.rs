@@ -1,5 +1,4 @@
-//! Defines a kind of cutover (a change of publisher) as a list of idempotent steps that the runner
-//! executes.
+//! Defines a kind of cutover as a list of idempotent steps that the runner executes.
 
 use super::Context;
 use crate::store::StoreError;

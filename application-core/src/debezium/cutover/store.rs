@@ -1,5 +1,4 @@
-//! The ports that store a cutover (a change of publisher), fence all but its current runner, and
-//! freeze appends for it.
+//! The ports that store a cutover, fence all but its current runner, and freeze appends for it.
 
 use crate::audit::ActionContext;
 use crate::operator::ports::{Cutover, PlannedStep};

@@ -1,8 +1,5 @@
 //! The database port for CDC connectors: their publications, slots, unconfirmed events and
-//! suspected data gaps.
-//!
-//! An event is *unconfirmed* until it is found in its topic, and a *gap* means that the connector
-//! may have skipped events. A connector's *role* is production or shadow (a trial).
+//! suspected data gaps. A connector's *role* is production or shadow.
 
 use crate::history::ports::topic_reader::Offsets;
 use crate::history::reconcile::{Comparison, ExpectedEvents};

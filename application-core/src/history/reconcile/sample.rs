@@ -1,6 +1,5 @@
 //! Compares a destination's settings with the records that other producers have written to its
-//! topic. A destination is the configuration of one topic, and an envelope is the JSON document in
-//! which Countersign sends an event by default.
+//! topic.
 //!
 //! Invariant: a warning quotes no key and no value.
 

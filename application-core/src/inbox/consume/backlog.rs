@@ -2,8 +2,7 @@
 //! an outage, a later event is tried as a probe: if that succeeds, the fault lies with the first
 //! event.
 //!
-//! A `Reading` is a decoded record, a contract is an event type, and a record's `scope` is its
-//! ordering key.
+//! A `Reading` is a decoded record, and a record's `scope` is its ordering key.
 //!
 //! Invariant: a probe is always the first unfinished event of its key, so applying it early keeps
 //! each key's order.

@@ -1,7 +1,6 @@
 //! Applies a partition's records in batches, and holds or dead-letters those that cannot be
-//! applied. A *held* record is stored in the database, with the later records of its key (`scope`),
-//! until an operator *releases* it for another attempt. A record is *finished* once it needs no
-//! more work here: it was applied, found to be a duplicate, dead-lettered or held.
+//! applied. A record's `scope` is its ordering key. A record is *finished* once it needs no more
+//! work here: it was applied, found to be a duplicate, dead-lettered or held.
 //!
 //! A [`Source`] is the caller's side of a partition. It is told which offset may be committed
 //! (`passed`), supplies further fetched records, and says when to stop.

@@ -1,10 +1,6 @@
 //! Checkpoints: the database's own copy of a consumer's offsets, which a backup or a standby keeps
 //! in step with the inbox. Kafka's committed offsets are not rolled back by a restore, so they can
-//! be ahead of it.
-//!
-//! A *subscription* is a named consumer of a topic, a *member* is one of its processes in the
-//! group, and a *replay* reads part of a topic again. A *stored* record waits in the database for a
-//! retry or an operator. To *pin* a setting is to store it, so that a later change is noticed.
+//! be ahead of it. To *pin* a setting is to store it, so that a later change is noticed.
 //!
 //! Invariant: an offset is committed to Kafka only after it is saved as a checkpoint, and a
 //! checkpoint is saved only in the database that holds the results of all records before it.

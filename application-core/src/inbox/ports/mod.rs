@@ -1,14 +1,14 @@
 //! The ports through which a consumer reaches its database.
 //!
 //! A consumer reads [`Record`]s from a topic, decodes them into [`Received`] events and passes
-//! those to an [`Inbox`], which applies each event once. A record that cannot be applied is *held*:
-//! it is stored in the database until an operator retries or skips it, and later records of its key
-//! are stored behind it. [`RetryStore`] adds retries with backoff, and [`TopicStore`] tracks the
-//! topic's identity and the consumer's offsets.
+//! those to an [`Inbox`], which applies each event once. A record that cannot be applied is held.
+//! [`RetryStore`] adds retries with backoff, and [`TopicStore`] tracks the topic's identity and the
+//! consumer's offsets.
 //!
-//! A *subscription* is a named consumer of a topic, and a *member* is one of its processes in the
-//! Kafka consumer group. A *stored* record is one that the database keeps for later: it is held, in
-//! backoff, or behind such a record.
+//! A *member* is one of a subscription's processes in the Kafka consumer group. A *stored* record
+//! is one that the database keeps for later: it is held, in backoff, or behind such a record. An
+//! operator's retry *releases* a held record. The *receiver* is the handler, worker or webhook that
+//! processes events.
 
 mod checkpoints;
 mod dead_letter;

@@ -1,8 +1,7 @@
 //! Durable storage for records that wait for a retry, when keys are delivered in parallel.
 //!
 //! Invariant: a record in backoff shares its storage and order with held records, so the inbox
-//! stores later records of its key behind it. A *held* record waits for an operator to retry
-//! (release) or skip it. The *receiver* is the handler, worker or webhook that processes events.
+//! stores later records of its key behind it.
 
 use super::handler::Response;
 use super::record::Record;

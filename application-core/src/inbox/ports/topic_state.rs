@@ -1,7 +1,4 @@
 //! A subscription's stored position in its topic, and the reports by which members update it.
-//!
-//! A *subscription* is a named consumer, and a *member* is one of its processes. A *checkpoint* is
-//! the database's own copy of the committed offset.
 
 use domain_core::topic::{Commit, OffsetStamp};
 use std::collections::BTreeMap;

@@ -4,10 +4,6 @@
 //! incarnation, in which the old offsets are meaningless. A subscription's *revision* counts how
 //! often its offsets were discarded.
 //!
-//! A *member* is one of a subscription's processes, and a *contract* is an event type. A *replay*
-//! reads part of a topic again, and a *stored* record waits in the database for a retry or an
-//! operator.
-//!
 //! Invariant: discarding offsets raises the subscription's revision and is audited in the same
 //! transaction. A member that still runs under an earlier revision cannot change the stored state.
 

@@ -1,5 +1,4 @@
-//! Previews, approves and runs bulk actions, which apply one operator action to many events or held
-//! records. To *compensate* an event is to replace it with a new one.
+//! Previews, approves and runs bulk actions.
 //!
 //! In the nested results, the outer error is the store's, and the inner one rejects the request. A
 //! successful `Applied` has the outcome as JSON, or `None` if that is just the action's arguments.

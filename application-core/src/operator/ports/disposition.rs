@@ -2,8 +2,7 @@
 //! allow them.
 //!
 //! An event is *unverified* if another system (authority) than the relay was to publish it, and
-//! there is no proof that it did. Later events of a failed event's aggregate are *parked* behind
-//! it.
+//! there is no proof that it did.
 
 use super::{Filter, Refusal};
 use domain_core::delivery::{Disposition, State};

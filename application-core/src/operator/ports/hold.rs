@@ -1,5 +1,4 @@
-//! Consumers' held records, and operator requests to retry or skip them. A consumer *holds* a
-//! record that it cannot apply: it stores the record in the database until an operator decides.
+//! Consumers' held records, and operator requests to retry or skip them.
 //!
 //! Invariant: a request names the row version that the operator saw, and a skip needs an approval.
 

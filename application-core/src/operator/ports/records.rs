@@ -1,5 +1,4 @@
-//! Filtered pages of the records that consumers could not apply. A *held* one waits for an
-//! operator, and a *retrying* one for the end of its backoff.
+//! Filtered pages of the held and retrying records of consumers.
 
 use super::{HeldRecord, PendingRetry};
 use serde::Deserialize;

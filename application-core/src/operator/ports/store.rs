@@ -1,9 +1,5 @@
 //! The store's port for operator actions.
 //!
-//! A *bulk action* applies one action to many items, which its *preview* has selected. A
-//! *republish* is one that sends delivered events again. Under the *two-person rule*, one operator
-//! approves a destructive action and another starts it.
-//!
 //! Invariant: an action, its audit entry and its outcome are one transaction. An in-flight batch is
 //! never overridden, and an action on an event names the generation and row version that the
 //! operator saw.

@@ -1,9 +1,5 @@
 //! Operator views and actions for subscriptions.
 //!
-//! A *subscription* is a named consumer of a topic, and a *member* is one of its processes. A
-//! record that it cannot apply is *stored* in the database, where it is retried or *held* for an
-//! operator.
-//!
 //! Invariant: an action is an idempotent command, committed together with its audit row.
 
 use super::records::{RecordPage, RecordSearch, VersionedRetry};

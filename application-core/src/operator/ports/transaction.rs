@@ -1,9 +1,6 @@
 //! The statements that a store runs for an operator action.
 //! [`crate::operator::execute`] decides which to run.
 //!
-//! A *disposition* is an action on one event, such as requeue or skip, and a *bulk action* applies
-//! one to many items. Later events of a failed event's aggregate are *parked* behind it.
-//!
 //! Invariant: all calls belong to one transaction, which the store begins and ends. Each method
 //! takes the locks that it needs, in the store's lock order, and holds them until the transaction
 //! ends.

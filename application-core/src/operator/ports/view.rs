@@ -1,9 +1,5 @@
 //! The store's port for operator queries about the outbox and held records.
 //!
-//! A failed event is `EXHAUSTED` or in `HOLD`, and later events of its aggregate are *parked*
-//! behind it. A *held record* is one that a consumer could not apply. A *bulk action* applies one
-//! operator action (a *disposition*, such as requeue or skip) to many of either.
-//!
 //! Invariant: no call reads a payload or changes anything, and its work is bounded however many
 //! events have failed.
 

@@ -2,12 +2,11 @@
 //! attempt.
 //!
 //! A *worker* is one relay loop. Each of its cycles renews its lease, fetches, and then commits one
-//! transaction that *settles* the finished batches (records their results) and *opens* the next
-//! ones (records the intent to send them).
+//! transaction that settles the finished batches and opens the next ones.
 //!
 //! Invariant: every write is fenced by the worker's lease. An event stays pending until a write
-//! records its acknowledgement, marks it as failed or *parks* it (sets it aside behind a failed
-//! event or a pause of its key), so a crash at any point causes at most a redelivery.
+//! records its acknowledgement, marks it as failed or parks it behind a failed event or a pause of
+//! its key, so a crash at any point causes at most a redelivery.
 
 use super::routes::{RouteProblem, Routes};
 use crate::store::StoreError;

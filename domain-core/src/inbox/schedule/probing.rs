@@ -1,10 +1,9 @@
 //! Schedules probes, the trial requests of an open circuit breaker: when one starts, which key it
 //! takes, and when its event is given up (dead-lettered) so that the key's next event can be tried.
 //!
-//! The scheduler buffers Kafka records by key, and sends them to a *receiver*, which is a handler
-//! or a webhook. A `Task` is one attempt. Its `Class` says whether it is the record's first
-//! (untried) or a retry, and each class is probed separately. The *impasse* is the wait after which
-//! an open circuit with no untried event gives one up. Times are durations since a fixed origin.
+//! A `Task` is one attempt. Its `Class` says whether it is the record's first (untried) or a retry,
+//! and each class is probed separately. The *impasse* is the wait after which an open circuit with
+//! no untried event gives one up. Times are durations since a fixed origin.
 //!
 //! Invariant: no probe is cancelled, or a slow receiver could never succeed.
 

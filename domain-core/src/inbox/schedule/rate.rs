@@ -9,7 +9,6 @@
 //! something since the previous reduction. A receiver that throttles everything is left to the
 //! circuit breaker.
 //!
-//! The *receiver* is a handler or webhook, and a *task* is one request to it for a Kafka record.
 //! Times are durations since any fixed origin.
 
 use super::task::KeyId;

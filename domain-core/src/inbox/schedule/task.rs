@@ -1,7 +1,4 @@
 //! The inputs and results of the scheduler that delivers a subscription's keys in parallel.
-//!
-//! The scheduler sends Kafka records to a *receiver*, which is a handler or a webhook. A failed
-//! record is *stored* in the database for its retries, so that the consumer's offset can move on.
 
 use super::Retry;
 use std::time::Duration;

@@ -1,6 +1,5 @@
 //! Implements the NATS executor's `Clock`, `Timer` and `Observer` traits with the system clock,
-//! tokio and `tracing`. The executor runs *operations*, which send requests to *peers* over NATS
-//! and gather their results.
+//! tokio and `tracing`.
 
 use application_core::clock::{Clock, Timer};
 use application_core::error_chain;

@@ -1,9 +1,6 @@
 //! Verifies and holds the *evidence*: a signed statement that NATS permissions let only the right
 //! peer publish to each result subject. Without it, any client could answer for any peer. It can be
 //! replaced while the executor runs.
-//!
-//! The *executor* runs *operations*, which send requests to *peers* over NATS, and count the peers'
-//! results as votes.
 
 use nats_core::Error;
 use nats_core::ports::{Evidence, NoEvidence};

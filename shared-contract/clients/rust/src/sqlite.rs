@@ -5,8 +5,7 @@
 //! the transaction from committing. That needs `PRAGMA foreign_keys`, which `sqlx` enables; without
 //! it every append is rejected.
 //!
-//! A *contract* is a versioned event type, which must be *published* (stored in this database). A
-//! *finding* is one reason for rejecting an event.
+//! A *finding* is one reason for rejecting an event.
 //!
 //! A transaction that reads before it writes should begin with `BEGIN IMMEDIATE`.
 

@@ -1,7 +1,4 @@
 //! A command as its handler sees it.
-//!
-//! A client submits a command to a *session*, which has a JSON state and a history of *updates*.
-//! The service *admits* the command by saving it, runs its handler, and records the *outcome*.
 
 use crate::{Error, InvalidOutput, Principal};
 use serde::Serialize;

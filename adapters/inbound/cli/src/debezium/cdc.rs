@@ -1,6 +1,5 @@
 //! `countersign cdc`: manages the Debezium connector that can publish the outbox instead of the
-//! relay. A *shadow* connector rehearses that on a separate topic. An event is *confirmed* once it
-//! is found in the topic, and a *gap* means that the connector may have missed events.
+//! relay.
 
 use crate::command::{Database, SecretRef};
 use crate::{Exit, print_line, print_stderr};

@@ -1,5 +1,4 @@
-//! `countersign inbox list`: lists or counts the records that consumers could not apply. A record
-//! is either *held* until an operator acts, or *retrying* automatically.
+//! `countersign inbox list`: lists or counts the held and retrying records of consumers.
 
 use super::render;
 use crate::Exit;

@@ -1,5 +1,4 @@
-//! `countersign inbox`: records that consumers could not apply. Such a record is either *held*
-//! until an operator retries or skips it, or *in backoff* before its next automatic attempt.
+//! `countersign inbox`: records that consumers could not apply, which are held or in backoff.
 
 use super::render;
 use crate::Exit;

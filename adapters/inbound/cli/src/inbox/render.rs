@@ -1,7 +1,5 @@
 //! Text output of the `inbox`, `replay` and `subscriptions` commands.
 //! A list item's first word is its ID.
-//!
-//! A *held* record waits for an operator, and a *retrying* one for its next automatic attempt.
 
 use crate::operator::render::{INDENT, approvals, one_line, plural, prefixed};
 use crate::operator::suggestion::{action_on, action_with};

@@ -1,8 +1,4 @@
 //! `countersign operation`: starts, shows, lists and cancels the operations of a NATS contract.
-//!
-//! An *operation* is one run of a request, an *interaction* with several peers, or a *pipeline* of
-//! steps. A *branch* is one peer's part of an operation, and its *fence* is a fencing token. An
-//! operation is *decided* once it has an outcome, and *settled* once no work on it remains.
 
 use crate::{Exit, print_line, print_stderr};
 use anyhow::Context as _;

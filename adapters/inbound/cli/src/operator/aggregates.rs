@@ -1,5 +1,4 @@
-//! `countersign aggregates`: lists, pauses and unpauses *aggregates*, the entities whose events are
-//! delivered in order. The API calls an aggregate a *scope*.
+//! `countersign aggregates`: lists, pauses and unpauses aggregates, which the API calls scopes.
 
 use super::action::Justification;
 use super::outbox::set_paused;

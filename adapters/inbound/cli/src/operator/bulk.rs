@@ -1,5 +1,4 @@
-//! `countersign bulk`, and the preview, confirmation and progress of every *bulk action*: one
-//! operator action, such as a requeue, on all the events or records that match a filter.
+//! `countersign bulk`, and the preview, confirmation and progress of every bulk action.
 //!
 //! Invariant: a bulk action starts only after its preview exists, and the command that starts it
 //! waits for it.

@@ -1,5 +1,4 @@
-//! Operator actions on events, selected by ID or by filter. A *disposition* is an action that
-//! changes an event's state, such as a requeue or a skip.
+//! Operator actions on events, selected by ID or by filter.
 
 use super::action::{Justification, apply_to_each, with_retry_hint};
 use super::session::{Session, id_defect, segment};

@@ -1,7 +1,4 @@
-//! `countersign events`: inspects events and resolves failed ones.
-//!
-//! An *aggregate* is the entity that an event is about. Its later events are *parked* behind a
-//! failed one until an operator resolves that with a [`Disposition`], such as a requeue or a skip.
+//! `countersign events`: inspects events, and resolves failed ones with a [`Disposition`].
 
 use super::action::Justification;
 use super::event_action::{ById, ByIdOrFilter, Change, Filter, path};

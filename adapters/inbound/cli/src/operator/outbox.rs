@@ -1,7 +1,4 @@
 //! `countersign outbox`: status and controls for the whole outbox.
-//!
-//! A *pause* stops delivery, and a *freeze* makes appends fail. The *authority* is the system that
-//! publishes events, and each change of it starts a new *epoch*.
 
 use super::action::{Justification, derive_key, with_retry_hint};
 use super::render;

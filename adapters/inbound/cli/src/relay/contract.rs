@@ -1,9 +1,5 @@
-//! `countersign contracts` and `countersign config check`: add, check, lock and publish
-//! *contracts*, which are named, versioned event types with a schema.
-//!
-//! To *lock* a version is to record it in `contracts.lock`, after which it must not change. To
-//! *publish* it is to store it in the database. Its *destination* is a logical name, which the
-//! *profile* (the configuration file) binds to a topic.
+//! `countersign contracts` and `countersign config check`: add, check, lock and publish contracts.
+//! To *lock* a version is to record it in `contracts.lock`, after which it must not change.
 
 use super::compatibility::RequiredCompatibility;
 use crate::command::{Database, SecretRef};

@@ -1,5 +1,4 @@
-//! Blocking reads of the topic and the offsets of a *replay*, an operator's request to consume a
-//! range of a topic again.
+//! Blocking reads of the topic and the offsets of a replay.
 //!
 //! Invariant: this client never joins a group and never commits.
 

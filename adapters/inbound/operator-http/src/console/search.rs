@@ -1,8 +1,5 @@
 //! The search box: finds an aggregate, event, schedule, consumer, operator action or ticket by its
-//! id.
-//!
-//! An *aggregate* is the entity that events are about, and its events share an *ordering key*. The
-//! API lists the aggregates that are blocked behind a failed event under `/scopes`.
+//! id. The API lists the aggregates that are blocked behind a failed event under `/scopes`.
 
 use super::context::{Context, Params, segment, url};
 use super::page::{ErrorPage, page};

@@ -1,7 +1,6 @@
 //! Serves sessions in DASP, the draft session protocol, over HTTP POST, Server-Sent Events and
-//! WebSocket. An *update* is a numbered entry in a session's history, an *actor* is a kind of
-//! session, and its *profile* names its commands. A command is *admitted* once it is stored, which
-//! its *receipt* confirms. The *host* runs the sessions, and its *source* identifies its database.
+//! WebSocket. A *receipt* confirms a command's admission, and the host's *source* identifies its
+//! database.
 //!
 //! Invariant: all transports make the same calls on one host, so they behave alike. Requests are
 //! authenticated before they reach this module.

@@ -1,8 +1,7 @@
 //! `Prefer: wait=N` of RFC 7240: a request for an outcome or for updates waits until there is one.
 //!
-//! An *update* is a numbered entry in a session's history, and an *outcome* is the update that ends
-//! a command. A waiting request is notified of this process's *commits* of updates, and polls for
-//! those of other processes.
+//! A waiting request is notified of this process's *commits* of updates, and polls for those of
+//! other processes.
 //!
 //! Invariant: every answer is authorized after the wait, like that of a new request.
 

@@ -1,5 +1,4 @@
-//! The Deployment page: relay processes, destinations, contracts, and *adopted* tables, which are
-//! outbox tables taken over from Debezium or a poller.
+//! The Deployment page: relay processes, destinations, contracts and adopted tables.
 
 use super::problems;
 use crate::console::context::{Context, url};

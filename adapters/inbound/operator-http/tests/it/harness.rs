@@ -1,8 +1,7 @@
 //! A test harness: all routes on an in-memory store with three events of the aggregate `a`. The
-//! first has failed, and the other two are *parked* behind it.
+//! first has failed, and the other two are parked behind it.
 //!
-//! The harness plays the relay. It leases the *lanes*, the per-partition parts of the outbox, and
-//! writes the results of sends to them.
+//! The harness plays the relay. It leases the lanes, and writes the results of sends to them.
 
 use application_core::operator::ports::OperatorView as _;
 use application_core::operator::{Principal, Reach, Role};

@@ -1,5 +1,4 @@
-//! Runs *replays*, an operator's requests to consume a range again, on a *log*: a destination's
-//! events in PostgreSQL. A replay runs in the process whose normal (*live*) consumer delivers the
+//! Runs replays on a log. A replay runs in the process whose normal (*live*) consumer delivers the
 //! subscription, so that the two share one rate limit.
 
 use super::source::destination_of;

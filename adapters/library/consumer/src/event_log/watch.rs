@@ -1,5 +1,4 @@
-//! Polls the end offsets of all logs that a process reads, with one query. A *log* has a
-//! destination's events in PostgreSQL, in place of a broker's topic.
+//! Polls the end offsets of all logs that a process reads, with one query.
 //!
 //! It polls quickly only while this process reads a log that another one writes. Its own relay
 //! tells the readers of each write, and they report the end that they have found.

@@ -1,6 +1,5 @@
 //! `bundle diff`: lists the changes between two bundles, and marks those that break a caller or a
-//! peer. A *bundle* is a directory of AsyncAPI contracts for NATS. Its *model* is those contracts
-//! with their references resolved, and a contract's *profile* is its `x-nats-contract` extension.
+//! peer.
 //!
 //! Invariant: every field of the model is compared or explicitly passed over. The model's structs
 //! are destructured without `..`, and a test holds [`fields`] against the profile's schema.

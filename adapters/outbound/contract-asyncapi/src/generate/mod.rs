@@ -1,6 +1,5 @@
-//! Generates code for a bundle, which is a directory of AsyncAPI contracts for NATS: types that
-//! parse and print its subjects and filters, and constants that describe its *interactions*
-//! (requests to peers whose results are collected).
+//! Generates code for a bundle: types that parse and print its subjects and filters, and constants
+//! that describe its interactions.
 //!
 //! Invariant: the output is deterministic and has no dependencies. The expected results in
 //! `cases.json` come from the code that checks the contracts' subjects, and not from the

@@ -2,8 +2,7 @@
 //! TypeScript generators.
 //!
 //! A *token type* restricts the values of a parameter in a NATS subject, such as `peer` in
-//! `crew.{peer}.ask`. Its *domain* is the set of those values. An *interaction* is a request to
-//! peers whose results are collected. The *profile* is the contract's `x-nats-contract` extension.
+//! `crew.{peer}.ask`. Its *domain* is the set of those values.
 
 use super::names::{module, type_name};
 use crate::model::Contract;

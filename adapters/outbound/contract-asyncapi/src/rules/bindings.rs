@@ -1,9 +1,6 @@
 //! The BINDING phase of `bundle check`. A binding fills a subject parameter or payload field of an
-//! outgoing message from a source, such as an input or a literal. Every parameter and required
-//! field needs one of a compatible type.
-//!
-//! Bindings occur in pipeline steps and in *interactions*, which send a request to peers and
-//! collect their results. The request to one peer, with its retries, is a *branch*.
+//! outgoing message, in a pipeline step or an interaction, from a source, such as an input or a
+//! literal. Every parameter and required field needs one of a compatible type.
 
 use crate::code::{
     BINDING_COMPOSED, BINDING_CORRELATION, BINDING_MISSING, BINDING_OVERLAP, BINDING_TYPE,

@@ -1,7 +1,6 @@
 //! The COMPLETION phase of `bundle check`: validates the settings that say when an interaction has
-//! enough results, and how its unfinished branches (its requests to individual peers) are
-//! cancelled. An *interaction* sends a NATS request to several peers and collects their results.
-//! [`Parts`] is one interaction together with its contract and its resolved operations.
+//! enough results, and how its unfinished branches are cancelled. [`Parts`] is one interaction
+//! together with its contract and its resolved operations.
 
 use crate::code::{COMPLETION_CANCEL, COMPLETION_MODE, COMPLETION_SUCCESS, COMPLETION_THRESHOLD};
 use crate::finding::Findings;

@@ -1,7 +1,6 @@
-//! The INTERACTION phase of `bundle check`. An interaction sends a NATS request to peers and
-//! collects their results; the request to one peer is a *branch*. Its audience (the eligible
-//! peers), dispatch (which of them get a request), delivery (durability and retries) and
-//! correlation (how results match requests) must be consistent.
+//! The INTERACTION phase of `bundle check`. An interaction's audience (the eligible peers),
+//! dispatch (which of them get a request), delivery (durability and retries) and correlation (how
+//! results match requests) must be consistent.
 
 use crate::code::{
     Code, INTERACTION_AUDIENCE, INTERACTION_CORRELATION, INTERACTION_DELIVERY,

@@ -1,6 +1,4 @@
-//! Lists the phases of `bundle check` in the order in which they run. The command checks a
-//! directory of AsyncAPI contracts for NATS. Its *model* is those contracts with their references
-//! resolved, and a *finding* is a violation of a rule.
+//! Lists the phases of `bundle check` in the order in which they run.
 //!
 //! Invariant: a phase reports all its findings, and runs only if the earlier phases had none.
 

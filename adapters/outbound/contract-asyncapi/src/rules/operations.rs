@@ -1,6 +1,5 @@
-//! The OPERATION phase of `bundle check`. A document and its profile (the `x-nats-contract`
-//! extension) must agree on each AsyncAPI operation, and the operation's stream or consumer must
-//! cover its subjects.
+//! The OPERATION phase of `bundle check`. A document and its profile must agree on each AsyncAPI
+//! operation, and the operation's stream or consumer must cover its subjects.
 
 use crate::code::{OPERATION_COVERAGE, OPERATION_QUEUE, OPERATION_REPLY, OPERATION_STREAM};
 use crate::finding::Findings;

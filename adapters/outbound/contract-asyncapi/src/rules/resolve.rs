@@ -1,6 +1,5 @@
 //! The RESOLVE phase of `bundle check`: reports undeclared names, broken `$ref`s, and stale or
-//! cyclic imports. Names and imports are declared in a contract's *profile*, its `x-nats-contract`
-//! extension.
+//! cyclic imports. Names and imports are declared in a contract's profile.
 
 use crate::code::{RESOLVE_CYCLE, RESOLVE_IMPORT, RESOLVE_NAME, RESOLVE_REFERENCE};
 use crate::documents::{CYCLE_MESSAGE, Node, reference};

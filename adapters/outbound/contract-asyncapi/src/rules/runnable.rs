@@ -1,6 +1,5 @@
 //! Warns about interactions that pass `bundle check`, but that the executor cannot run, or cannot
-//! run reliably. An interaction sends a NATS request to peers, and collects their results. The
-//! *executor* is the part of Countersign that runs it.
+//! run reliably.
 
 use super::interactions::{self, Parts};
 use super::native;

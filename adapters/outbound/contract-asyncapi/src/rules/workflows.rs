@@ -1,6 +1,5 @@
 //! The WORKFLOW phase of `bundle check`: validates Open Workflow documents and their calls, without
-//! running them. A workflow can call its contract's *interactions*, which send a NATS request to
-//! peers and collect their results.
+//! running them. A workflow can call its contract's interactions.
 
 use crate::code::{WORKFLOW_CALL, WORKFLOW_DOCUMENT};
 use crate::documents::Node;

@@ -1,9 +1,6 @@
 //! Converts one checked AsyncAPI contract into the definitions from which the executor runs NATS
-//! operations. The input is mostly its *profile*, the `x-nats-contract` extension.
-//!
-//! An *interaction* sends a request to peers and collects their results, and a *pipeline* runs
-//! interactions and sends in sequence. A *binding* gives the source of a subject parameter or
-//! payload field, and an *adapter* is code that the executor calls, for example to count results.
+//! operations. The input is mostly its profile. A *binding* gives the source of a subject parameter
+//! or payload field.
 
 use super::payload::Validators;
 use crate::documents::Node;

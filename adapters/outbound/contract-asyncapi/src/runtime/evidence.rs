@@ -1,7 +1,6 @@
 //! Verifies evidence: a signed list of a NATS account's users and permissions. NATS does not say
 //! who published a result, so the executor may trust the peer named in its subject only if no other
-//! user can publish there. The *executor* sends a contract's requests to workers (*peers*) and
-//! collects their results.
+//! user can publish there.
 //!
 //! Invariant: the signature is verified before the document is parsed, and an [`Evidence`] exists
 //! only for permissions without violations.

@@ -1,9 +1,5 @@
 //! Converts one application of a checked, locked bundle into the executor's definitions and ports.
 //!
-//! A *bundle* is a directory of AsyncAPI contracts for NATS, one for each application. The
-//! *executor* runs a contract's *interactions* (requests to peers whose results are collected) and
-//! its *pipelines* (sequences of those and of plain sends).
-//!
 //! Invariant: every check has passed, and every schema is compiled, before anything runs.
 
 mod definitions;

@@ -1,5 +1,4 @@
-//! A temporary bundle (a directory of AsyncAPI contracts with a lock file) of the documents in
-//! `tests/documents`. A *finding* is a problem that its checks report.
+//! A temporary bundle of the documents in `tests/documents`.
 
 use crate::plant::findings;
 use outbound_contract_asyncapi::{Bundle, Finding, Options, init, update_imports};

@@ -1,10 +1,9 @@
-//! Tests `Bundle::runtime`, which prepares a bundle (a locked directory of AsyncAPI contracts) for
-//! the executor, the service that sends requests over NATS and collects their results. The tests
-//! cover the converted contract, the validation of payloads, and *evidence*: a signed list of NATS
-//! users' permissions, which must show that no user can answer in another one's name.
+//! Tests `Bundle::runtime`, which prepares a bundle for the executor. The tests cover the converted
+//! contract, the validation of payloads, and *evidence*: a signed list of NATS users' permissions,
+//! which must show that no user can answer in another one's name.
 //!
 //! Each test edits a `Plant`, a temporary copy of `examples/plant`. In that bundle, a planner's
-//! `inspect` interaction asks several workers, its *peers*, on `crew.{peer}.ask`. They answer on
+//! `inspect` interaction asks several workers, its peers, on `crew.{peer}.ask`. They answer on
 //! `crew.{peer}.answer`, and two thirds of them must approve.
 
 use crate::plant::Plant;

@@ -1,8 +1,5 @@
-//! Publishes to a journal, which acts as one partition.
-//! An event is acknowledged once its record is synced.
-//!
-//! The *relay* sends an outbox's events here in batches, each from one *lane*: the events of one
-//! destination and partition. An event's *envelope* is the JSON document with its payload.
+//! Publishes to a journal, which acts as one partition. An event is acknowledged once its record is
+//! synced. Each batch is from one lane of the relay.
 //!
 //! Invariant: the acknowledged events are always a prefix of the batch. A batch is appended up to
 //! its first oversized event, and a journal that has failed accepts no more records.

@@ -1,5 +1,4 @@
-//! `EnvelopePublished` version 1: the journal record of one published *envelope*, which is the
-//! JSON document with an outbox event's payload and metadata.
+//! `EnvelopePublished` version 1: the journal record of one published envelope.
 //!
 //! ```text
 //! 1–4                    the occurrence: seconds, nanoseconds, note and correlation ID

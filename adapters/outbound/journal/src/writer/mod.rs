@@ -7,9 +7,8 @@
 //! before taking the next batch; otherwise they would split into two groups that wait for each
 //! other's syncs.
 //!
-//! The *head* identifies the last record, and *publishing* it makes the records visible to readers.
-//! A *ticket* delivers one append's outcome to its caller. A *latched* journal accepts no more
-//! records in this process.
+//! *Publishing* the head makes the records visible to readers. A *ticket* delivers one append's
+//! outcome to its caller.
 //!
 //! Invariant: a head is published only after its bytes are synced. A failed, short or interrupted
 //! write or sync ends the writer. Its batch becomes `Uncertain`, queued records become `Latched`

@@ -1,6 +1,4 @@
-//! Checks that a JetStream stream's settings are safe for the destination that is bound to it. A
-//! *destination* is the logical name to which the outbox sends events, and the *profile* is the
-//! configuration file that binds it to a stream.
+//! Checks that a JetStream stream's settings are safe for the destination that is bound to it.
 //!
 //! Invariant: a stream is rejected if it can drop an acknowledged message for any reason but its
 //! size and age limits. A low limit is a warning, unless the profile sets a minimum.

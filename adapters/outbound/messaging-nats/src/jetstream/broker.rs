@@ -1,6 +1,5 @@
 //! Implements the relay's `RelayBroker` port on JetStream: publishes batches, and reports whether
-//! each stream is usable. A *destination* is the logical name of a stream and subject, and a *lane*
-//! is an ordered part of the outbox for one destination.
+//! each stream is usable.
 //!
 //! Invariant: a lane's batches run one after another, each in its own task, so a batch ends even if
 //! its future is never polled.

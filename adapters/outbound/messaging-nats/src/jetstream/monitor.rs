@@ -1,6 +1,5 @@
 //! The cached state of the servers and streams, which decides whether the relay can send to a
-//! destination. A *binding* maps a destination to its stream and subject, and states what it needs
-//! of them.
+//! destination.
 //!
 //! Invariant: a query only reads memory, and a probe's result is used only with the connection and
 //! bindings that it was made for.

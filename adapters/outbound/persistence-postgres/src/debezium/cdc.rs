@@ -1,6 +1,5 @@
 //! Stores the state of the Debezium connectors that Countersign manages, and creates and drops
-//! their slots. An event is *unconfirmed* until it is seen in its topic. After a *gap*, when the
-//! connector may have skipped WAL, it is resent.
+//! their slots. After a gap, unconfirmed events are resent.
 //!
 //! Invariant: a slot is created only for a connector that has never had one, because a replacement
 //! would skip WAL.

@@ -2,11 +2,10 @@
 //! deleted under them is not reported as lost. The SQL functions are in
 //! `R__07_history_reconciliation_rules.sql`.
 //!
-//! Two jobs read those settings: *reconciliation*, which continuously checks that events reached
-//! their topic, and a *verification*, which compares a topic's records with the events. A *rule*
-//! has a kind and a setting: `AGE` the retention, `SIZE` the size limit, and `COMPACTION` how long
-//! tombstones are kept. Times are in milliseconds. In a call's JSON settings, null means that the
-//! topic has no such rule, and an absent kind stays as it was.
+//! Reconciliation and verifications read those settings. A *rule* has a kind and a setting: `AGE`
+//! the retention, `SIZE` the size limit, and `COMPACTION` how long tombstones are kept. Times are
+//! in milliseconds. In a call's JSON settings, null means that the topic has no such rule, and an
+//! absent kind stays as it was.
 
 use crate::columns::Columns;
 use crate::store::Statement;

@@ -1,9 +1,6 @@
 //! Applies a batch of consumed events, and classifies its failure. Transient database errors are
 //! retried. If a handler rolled the transaction back, its event is held instead, because a retry
 //! could repeat later writes that committed.
-//!
-//! The *handler* is the application's function, which runs in the transaction that inserts the
-//! event's inbox row. To *hold* an event is to store it until an operator retries or skips it.
 
 use super::batch::{Batch, BatchError, transaction_limit};
 use super::handle::{PooledHandler, PostgresInbox};

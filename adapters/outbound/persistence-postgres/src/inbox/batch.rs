@@ -1,9 +1,8 @@
 //! One attempt to apply a batch of events in one transaction.
 //!
-//! It first inserts an *inbox row* for each new event, which makes a later copy a duplicate, and
-//! then runs the application's handlers. A record that has failed is *stored* in `inbox_hold`, with
-//! the later records of its ordering key (`scope`). It is *held* there until an operator releases
-//! it.
+//! It first inserts an inbox row for each new event, and then runs the application's handlers. A
+//! record that has failed is held in `inbox_hold`, with the later records of its ordering key
+//! (`scope`).
 //!
 //! Invariant: a handler can commit only when its event is alone in the transaction, so that no
 //! other event's inbox row commits without its effects.

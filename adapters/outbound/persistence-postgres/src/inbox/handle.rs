@@ -1,9 +1,7 @@
 //! One consumer's handle on the inbox tables, and its constructors.
 //!
-//! The *inbox* records which events a consumer has applied. It passes each new event either to a
-//! *handler*, the application's function that shares its transaction, or to a *receiver*: a webhook
-//! or worker processes. A record that cannot be applied is stored, to be retried or *held* for an
-//! operator.
+//! The inbox passes each new event either to a handler, which shares its transaction, or to a
+//! *receiver*: a webhook or worker processes.
 
 use super::holds::Owner;
 use super::webhook::WebhookDelivery;

@@ -1,8 +1,6 @@
-//! The inbox: events are applied in batches, each in one transaction that the handler shares.
-//!
-//! The *handler* is the application's function for a consumed event, and an *inbox row* records
-//! that the event was applied, so that a duplicate is skipped. A consumer with a webhook has no
-//! handler. A record that fails is *held* until an operator *releases* it for a retry.
+//! The inbox: events are applied in batches, each in one transaction that the handler shares. An
+//! *inbox row* records that an event was applied, so that a duplicate is skipped. A consumer with a
+//! webhook has no handler.
 //!
 //! Invariant: inbox rows are inserted before any effect, so two transactions that see an event for
 //! the first time meet at the primary key. Nothing is committed after a statement failed, even if

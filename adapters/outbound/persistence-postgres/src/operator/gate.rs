@@ -2,8 +2,7 @@
 //! pending events to a destination's current partitions (`rebind`).
 //!
 //! The *gate* is the one row of `outbox_gate`. It says whether appends are frozen, and which
-//! authority (the relay or another publisher) publishes in the current *epoch*. A pause is a row of
-//! `outbox_fence`.
+//! authority publishes in the current epoch. A pause is a row of `outbox_fence`.
 //!
 //! Invariant: the gate changes only while no open transaction has appended.
 

@@ -1,5 +1,4 @@
-//! Filters, counts and pages the records that consumers have failed to apply. A *held* record waits
-//! for an operator, and a *retrying* one for its next attempt.
+//! Filters, counts and pages the held and retrying records of consumers.
 
 use crate::columns::Columns;
 use crate::errors::{Fault, Result};

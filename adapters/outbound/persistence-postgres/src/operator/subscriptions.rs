@@ -1,5 +1,4 @@
-//! Operator views and actions for *subscriptions*, the configured consumers of topics. A record
-//! that one has failed to apply is either *retrying*, or *held* until an operator acts.
+//! Operator views and actions for subscriptions.
 
 use super::transaction::SELECTING;
 use super::{audit, bulk_holds, holds, records, replays};

@@ -1,8 +1,5 @@
-//! The catalog of contracts and destinations that appends are checked against.
-//!
-//! A *destination* is a logical name, and its *binding* maps it to a topic and a partition count.
-//! Changing those raises its `binding_revision`. To *publish* any of these is to store it here,
-//! which sends no event.
+//! The catalog of contracts and destinations that appends are checked against. Changing a binding's
+//! topic or partition count raises its `binding_revision`.
 
 use crate::PostgresStore;
 use crate::errors::Fault;

@@ -1,9 +1,6 @@
 //! Admits a new command, which appends it to its session's log. The same statement leases it if a
 //! worker in this process has a free *slot* in which to run its handler at once.
 //!
-//! A *session* is a log of numbered *updates*, which records its commands and their results. A
-//! *lease* gives one worker the command for a limited time.
-//!
 //! Invariant: a handler starts only after its admission has committed. A lease whose handler does
 //! not start is undone, because its expiry would make an external command `uncertain`.
 

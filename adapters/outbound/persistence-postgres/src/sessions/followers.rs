@@ -1,6 +1,5 @@
-//! Hands a session's committed updates to its *followers*, the clients in this process that stream
-//! them, so that those need not query the database. A *session* is a log of numbered updates about
-//! commands, and its `head` is the latest number.
+//! Hands a session's committed updates to its followers in this process, so that those need not
+//! query the database.
 //!
 //! Invariant: a follower that misses a commit, or cannot be given its contents, is told to read.
 

@@ -1,5 +1,5 @@
-//! Stores idempotent commands. Each belongs to a *session*, a log of numbered updates that records
-//! every command's acceptance, progress and outcome.
+//! Stores command sessions, whose terms `application-core/sessions/src/lib.rs` defines. A session's
+//! `head` is the number of its latest update.
 
 mod admission;
 pub(crate) mod commands;

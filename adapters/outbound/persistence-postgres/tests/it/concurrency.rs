@@ -1,10 +1,9 @@
 //! Tests races and lock ordering between operator actions, retention and the relay.
 //!
-//! The relay leases lanes. It fetches a lane's pending events (`outbox_waiting`), and opens and
-//! settles a batch (`outbox_window`) around each send. Its write is `Fenced` without the lease, and
-//! `Stale` if an operator has acted on the lane since the fetch. Behind a failed event
-//! (`outbox_delivery`), the later events of its aggregate are *parked*. Events are identified by
-//! their positions in the outbox, which start at 1.
+//! The relay fetches a lane's pending events (`outbox_waiting`), and opens and settles a batch
+//! (`outbox_window`) around each send. Its write is `Fenced` without the lease, and `Stale` if an
+//! operator has acted on the lane since the fetch. Failed events are in `outbox_delivery`. Events
+//! are identified by their positions in the outbox, which start at 1.
 
 use crate::gate::{action_context, freeze, perform};
 use crate::relay::{Worker, append, scalar};

@@ -1,9 +1,8 @@
 //! The store and the inbox behind a pooler in transaction mode, where each transaction may get a
 //! different backend. The pooler has two backends.
 //!
-//! The *inbox* runs a consumer's handler once per event id. `store.inbox` takes the consumer, the
-//! handler, the number of connections and the limit of stored records. `event` takes an id, an
-//! ordering key and an offset.
+//! `store.inbox` takes the consumer, the handler, the number of connections and the limit of stored
+//! records. `event` takes an id, an ordering key and an offset.
 
 use crate::connection::apply;
 use crate::relay::{Worker, append};

@@ -1,6 +1,5 @@
 //! Pauses and resumes delivery (`outbox_fence`), and updates the single row of `outbox_gate`. That
-//! row has the *authority*, which is the system that publishes events; the *epoch*, which counts
-//! the changes of authority; and whether appends are *frozen*, which makes them fail.
+//! row has the authority, the epoch, and whether appends are frozen.
 //!
 //! Invariant: the gate changes only while no open transaction has appended, because such a
 //! transaction holds SQLite's only write lock.

@@ -1,5 +1,4 @@
-//! Statements that list, retry and skip *held* records: those that a consumer could not apply, and
-//! that wait for an operator. No payload reaches the caller.
+//! Statements that list, retry and skip held records. No payload reaches the caller.
 //!
 //! In `inbox_hold`, `scope` is the ordering key and `trouble` the failure class, which is null for
 //! a record that only waits behind a held one. `released` means that an operator asked for a retry.

@@ -1,7 +1,4 @@
-//! Read-only queries for operators.
-//!
-//! A *bulk* action applies one decision to many events, and a *hold* is a consumed record that
-//! waits for an operator. As a filter, `None` matches every destination or tenant.
+//! Read-only queries for operators. As a filter, `None` matches every destination or tenant.
 //!
 //! Invariant: each statement reads a bounded number of rows, however large the outbox is.
 

@@ -1,9 +1,8 @@
 //! A destination can move from its log, the table that serves as its broker in PostgreSQL, to
 //! Kafka. It cannot move back. The test follows the runbook: freeze appends, drain, and publish.
 //!
-//! A *held* record is one that could not be delivered. It is stored in `inbox_hold` for an
-//! operator, and the later records of its key are stored behind it. `append(&app, prefix, n, k)`
-//! appends `n` events that cycle through `k` aggregates, named `prefix-0`, `prefix-1` and so on.
+//! `append(&app, prefix, n, k)` appends `n` events that cycle through `k` aggregates, named
+//! `prefix-0`, `prefix-1` and so on.
 
 use super::{app, await_checkpoint};
 use crate::inbox::subscriptions::failing::await_findings;

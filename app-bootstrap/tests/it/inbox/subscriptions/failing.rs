@@ -2,9 +2,8 @@
 //! for 5 minutes, or one record that is retried for an hour, raise a ticket. Ten keys that fail for
 //! 15 minutes page if a quarter of the recent records are stuck.
 //!
-//! A finding is a reported problem with a code. `ticket` and `page` are its severities.
-//! `append(&app, prefix, n, k)` appends `n` events that cycle through `k` aggregates, named
-//! `prefix-0`, `prefix-1` and so on.
+//! `ticket` and `page` are the severities of findings. `append(&app, prefix, n, k)` appends `n`
+//! events that cycle through `k` aggregates, named `prefix-0`, `prefix-1` and so on.
 
 use crate::app::{TestApp, eventually};
 use crate::history::verify::use_least_privilege;

@@ -4,8 +4,7 @@
 //!
 //! `app.append(0..5)` appends one event to each of the aggregates `order-0` to `order-4`. With
 //! `repeat_n(1, n)` it appends `n` events to `order-1`. `billing.receives(n)` waits for `n` events
-//! in total. A *held* record is one that could not be delivered. It is stored in `inbox_hold` for
-//! an operator, and the later records of its key are stored behind it.
+//! in total.
 
 mod operation;
 mod order;

@@ -4,10 +4,9 @@
 //! `SubjectsResource.java`, `RuleSet.java` and `getSchemaKeyUsingContexts` in
 //! `AbstractSchemaRegistry.java`.
 //!
-//! A contract is a versioned event type. To *pin* it is to store its schema id in
-//! `outbox_schema_pin`. An event or record that cannot be processed is *held* for an operator.
-//! `use_mock_with` starts a registry whose closure gets each request's target and body, and returns
-//! the answer or `None` for a 404.
+//! To *pin* a contract is to store its schema id in `outbox_schema_pin`. An event or record that
+//! cannot be processed is held. `use_mock_with` starts a registry whose closure gets each request's
+//! target and body, and returns the answer or `None` for a 404.
 
 use super::{PUBLISH, REGISTER, add_destination, add_version, run, use_mock, use_mock_with};
 use crate::app::TestApp;

@@ -2,9 +2,7 @@
 //! broker. For five virtual seconds, relays crash or freeze and their calls fail. Afterwards every
 //! event must be resolved, and `check.rs` verifies the broker's log.
 //!
-//! Writers append events to a few aggregates, whose *ordering keys* are referred to by index. A
-//! relay leases lanes, and records a batch before it sends it (*opens* it) and afterwards
-//! (*settles* it). An operator's *disposition* holds, requeues, skips or compensates an event.
+//! Writers append events to a few aggregates, whose ordering keys are referred to by index.
 //! `env.chance(n)` is true once in `n` calls, and `env.draw(n)` is below `n`.
 
 use super::check;

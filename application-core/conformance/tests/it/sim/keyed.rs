@@ -4,9 +4,7 @@
 //!
 //! The receiver stands for a webhook endpoint, unless the plan has workers.
 //!
-//! The consumer *stores* a failed event, and the later
-//! events of its key, in the database for a retry, or *holds* it there for an operator. A key is a
-//! number, and selects its partition modulo `PARTITIONS`.
+//! A key is a number, and selects its partition modulo `PARTITIONS`.
 
 mod workers;
 

@@ -2,8 +2,6 @@
 //! failures, and record a violation if a relay writes without its lease, fails a valid event, or
 //! sends a blocked event or an unopened batch.
 //!
-//! A relay leases *lanes*, one for each partition. It *opens* a batch in the store before sending
-//! it, *settles* it with the result, and *parks* the events that a failed event or a pause blocks.
 //! `env.count` tallies the situations that a run has covered; its labels call a batch a "window"
 //! and a fetch a "reading". `env.note` adds a line to the trace.
 

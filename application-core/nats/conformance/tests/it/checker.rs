@@ -1,13 +1,12 @@
 //! The invariants of NATS operations, checked against the simulated broker's log after every
-//! commit. An operation sends requests (branches) to peers, and is decided once by their results
-//! (votes), counted per unit: a peer or a branch. A fence is a number that rises with each attempt
-//! of a branch. A pipeline is an operation that runs steps in sequence.
+//! commit. An operation is decided once by its peers' results (votes), counted per unit: a peer or
+//! a branch.
 //!
 //! On the broker, an `ask` is a request, an `answer` is a peer's result, and a `notice` or `record`
 //! is the output of a pipeline's last step. `require` records the named invariant as violated.
 //!
-//! A peer keeps its branch under a *lease*, which lasts while it pulls from its consumer. An *open*
-//! branch can still get a result, and an operation is *settled* once no work remains for it.
+//! A peer's lease on its branch lasts while it pulls from its consumer. An *open* branch can still
+//! get a result.
 
 use crate::broker::Message;
 use crate::contract::SETTLEMENT_MS;

@@ -2,9 +2,7 @@
 //! interaction `inspect` sends a request (a branch) to each peer of a crew, and counts their
 //! approvals. Tests change it through [`Vary`].
 //!
-//! A *binding* says where a subject token or payload field gets its value. A *fence* is a number
-//! that rises with each attempt, and makes earlier results stale. An *adapter* is a plug-in of the
-//! executor, selected by a name such as `count.v1`.
+//! A *binding* says where a subject token or payload field gets its value.
 
 use nats_core::definition::*;
 use nats_core::interaction::{CompletionMode, Quorum, Rule, Unit};

@@ -2,9 +2,8 @@
 //! operations and answer their requests in place of the peers. Every commit goes to the
 //! [`Checker`], and dropping the harness asserts that no invariant was violated.
 //!
-//! An *operation* is one run of an interaction, which sends a request (a *branch*) to each peer of
-//! a crew on the subject `crew.PEER.ask`. A *fence* is a number that rises with each attempt, and
-//! makes earlier answers stale. Executor processes are numbered, and times are in milliseconds.
+//! An operation sends a request to each peer of a crew on the subject `crew.PEER.ask`. Executor
+//! processes are numbered, and times are in milliseconds.
 
 use crate::broker::{Broker, Client, Message};
 use crate::checker::Checker;

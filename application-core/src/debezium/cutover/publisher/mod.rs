@@ -1,14 +1,12 @@
 //! The cutovers between the relay and the managed CDC connector, and the steps that both directions
 //! share.
 //!
-//! A cutover changes which of them publishes the outbox, and so starts a new *epoch*. A *freeze*
-//! rejects appends meanwhile. A *gap* means that the connector may have skipped events. A step is
-//! called again until its outcome is `Done`, and `cx.ticket()` is the running process's fencing
-//! token.
+//! A step is called again until its outcome is `Done`, and `cx.ticket()` is the running process's
+//! fencing token.
 //!
 //! Invariant: the epoch changes only while appends are frozen and the old publisher has drained or
-//! stopped, so each event has one publisher. A sentinel, which is a test event, then proves that
-//! the new one works. Sentinels have their own topic, which no consumer reads.
+//! stopped, so each event has one publisher. A sentinel then proves that the new one works.
+//! Sentinels have their own topic, which no consumer reads.
 
 mod acl;
 mod ports;

@@ -1,6 +1,4 @@
-//! The ports for switching between the relay and CDC. A sentinel is a test event that proves that a
-//! publisher works. An epoch is the period of one publisher, and a [`Ticket`] is the fencing token
-//! of the process that runs the switch (the cutover).
+//! The ports for switching between the relay and CDC.
 
 use crate::audit::ActionContext;
 use crate::debezium::cutover::{CutoverGate, StepError, Ticket};

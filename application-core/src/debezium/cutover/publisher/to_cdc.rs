@@ -1,5 +1,4 @@
-//! The steps that move publishing from the relay to the CDC connector.
-//! A sentinel is a test event for a publisher, and an epoch is the period of one publisher. With a
+//! The steps that move publishing from the relay to the CDC connector. With a
 //! `connector_principal`, the steps also wait for the Write ACLs to move to the connector.
 //!
 //! Invariant: the connector's publication matches only events of the epoch that this cutover

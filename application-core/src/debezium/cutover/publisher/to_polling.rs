@@ -1,7 +1,5 @@
-//! The steps that move publishing from the CDC connector back to the relay. A sentinel is a test
-//! event for a publisher. Normally the connector drains first. With `recover`, it is stopped at
-//! once and the events that it missed are resent. An epoch is the period of one publisher, a
-//! freeze rejects appends, and a gap means that the connector may have skipped events.
+//! The steps that move publishing from the CDC connector back to the relay. Normally the connector
+//! drains first. With `recover`, it is stopped at once and the events that it missed are resent.
 //!
 //! Invariant: the connector is stopped before the relay's epoch starts. Its events are either all
 //! confirmed in their topics by then, or the missing ones are queued for the relay before appends

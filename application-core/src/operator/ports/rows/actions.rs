@@ -3,9 +3,6 @@
 //! Some columns have older names: `scopes` counts aggregates, `waiting` counts the events parked
 //! behind failed ones, `trouble` is a failure class, and `act` is an action's name. An audit row's
 //! `seal` is the hash that chains it to the previous row.
-//!
-//! A *session* is a numbered log of *updates* about its commands. A *bulk action* applies one
-//! *disposition*, such as requeue or skip, to many events or to consumers' *held* (failed) records.
 
 use super::{Decoded, Row, unknown};
 use crate::inbox::ports::Consumer;

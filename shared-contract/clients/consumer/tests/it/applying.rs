@@ -2,9 +2,8 @@
 //! afterwards. An effect is the row that the test's handler inserts for an event.
 //!
 //! `fixture.order("a", 2)` sends the event `a-2`: the second of the aggregate `a`, which is also
-//! its key. The topic has four partitions. A *held* record has failed, and waits for an operator.
-//! `await_applied` takes the total number of effects, and `await_caught_up` waits until the group's
-//! offsets reach the topic's end. The *inbox* is the consumer's table of applied event ids.
+//! its key. The topic has four partitions. `await_applied` takes the total number of effects, and
+//! `await_caught_up` waits until the group's offsets reach the topic's end.
 
 use crate::fixture::{ConsumerFixture, document, eventually, record_effect};
 use sqlx::Executor as _;

@@ -1,6 +1,5 @@
 //! The dead letter of an outbox event keeps its trace context, but no unknown header. If the
-//! dead-letter topic rejects a record, the record is *held*: stored in the database for an
-//! operator.
+//! dead-letter topic rejects a record, the record is held.
 
 use crate::fixture::{ConsumerFixture, LIMIT, document, eventually};
 use rdkafka::admin::{AdminOptions, NewTopic, TopicReplication};

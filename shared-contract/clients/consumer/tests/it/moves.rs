@@ -1,6 +1,5 @@
 //! A consumer with `moved_from` finishes the previous topic before the new one and keeps its held
-//! records, so each key stays in order. A *held* record has failed, and blocks its key until an
-//! operator retries it.
+//! records, so each key stays in order.
 //!
 //! `fixture.order("a0", 1)` sends the event `a0-1` to `fixture.topic`, and `mark_bad` makes the
 //! handler fail for it. `await_applied` takes the total number of applied events.

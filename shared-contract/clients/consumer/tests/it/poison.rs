@@ -1,6 +1,5 @@
-//! A record that cannot be applied is held or dead-lettered, and never lost.
-//! A *held* record is stored in the database until an operator retries or skips it, and blocks only
-//! its own key.
+//! A record that cannot be applied is held or dead-lettered, and never lost. A held record blocks
+//! only its own key.
 //!
 //! `fixture.order("a", 2)` sends the event `a-2`, the second of the key `a`, and `mark_bad` makes
 //! the handler fail for an event. `await_applied` takes the total number of applied events.

@@ -1,9 +1,7 @@
-//! A *replay* makes a consumer read part of its topic again. An operator requests it, a running
-//! consumer counts the selected events, and an operator then starts it with `BulkStep::Apply`.
+//! An operator requests a replay, a running consumer counts the selected events, and an operator
+//! then starts it with `BulkStep::Apply`.
 //!
-//! A replay applies only the events that the inbox lacks, unless it *reprocesses* them. It then
-//! gets a new *effect generation*, under which the inbox has no events yet. A *held* record has
-//! failed, and waits for an operator to retry or skip it.
+//! A replay applies only the events that the inbox lacks, unless it reprocesses them.
 
 use crate::fixture::{ConsumerFixture, eventually};
 use application_core::inbox::ports::{OffsetRange, ReplayRequest, ReplaySelection, ReplayStatus};

@@ -1,9 +1,7 @@
-//! Decides, without I/O, whether a client may apply an *update*, a numbered entry in a session's
-//! history. The cursor keeps the hashes of the latest ones, to tell a harmless duplicate from a
-//! history that a database restore changed.
+//! Decides, without I/O, whether a client may apply an update. The cursor keeps the hashes of the
+//! latest ones, to tell a harmless duplicate from a history that a database restore changed.
 //!
-//! The *host* is the service that runs a session's commands, and its *source* is its identity. An
-//! update is a command's admission, its outcome, or an *application update* from its handler.
+//! An update is a command's admission, its outcome, or an *application update* from its handler.
 //!
 //! Invariant: a cursor is immutable, and the only way to the next one is a valid update with the
 //! next sequence number. Only a view's cursor starts later.

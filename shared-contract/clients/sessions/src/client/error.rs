@@ -1,8 +1,4 @@
 //! The reasons for which the client stops. The client retries all other failures.
-//!
-//! The *host* is the service that runs a session's commands, and its `source` is its identity. A
-//! session's history is a sequence of numbered *updates*. A *cursor* marks the last one that the
-//! client has applied, and a *profile* lists the kinds of update that the client understands.
 
 use super::HostError;
 use crate::Error;

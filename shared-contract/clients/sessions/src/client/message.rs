@@ -1,7 +1,4 @@
-//! The contents of the messages from a *host*, the service that runs a session's commands.
-//!
-//! The host *admits* a command by saving it, and runs it later. It records each step as an
-//! *update*, a numbered entry in the session's history.
+//! The contents of the messages from a host.
 
 use super::Violation;
 use serde::Deserialize;

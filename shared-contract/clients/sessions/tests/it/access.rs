@@ -1,6 +1,5 @@
-//! A session is an ordered history of idempotent commands. Only its creator may use it, unless the
-//! service has an authorizer; others get `not_found`. The service's database role has no operator
-//! privileges.
+//! A session may be used only by its creator, unless the service has an authorizer; others get
+//! `not_found`. The service's database role has no operator privileges.
 //!
 //! `Shop` is the service under test, and its callers are the user `ada`. `listen` serves it for
 //! another user. `Shop::idle` saves commands without running them, and its closure may change the

@@ -1,6 +1,5 @@
-//! A session's history is a sequence of numbered *updates*, and a client's *cursor* marks the last
-//! one that it applied. The cursor accepts each update once and in order, and stops at a damaged
-//! one. A seeded channel loses, repeats, reorders and changes the updates of a real service.
+//! A session client's cursor accepts each update once and in order, and stops at a damaged one. A
+//! seeded channel loses, repeats, reorders and changes the updates of a real service.
 
 use crate::client::{Client, order};
 use crate::database::SessionDatabase;

@@ -1,5 +1,4 @@
-//! `countersign adopt acknowledge`, `capture-mode` and `undo-rename`: repairs for an *adopted*
-//! table, an application's own outbox table whose rows a trigger captures for the relay.
+//! `countersign adopt acknowledge`, `capture-mode` and `undo-rename`: repairs for an adopted table.
 
 use crate::{CutoverJustification, Exit, print_line, print_stderr};
 use application_core::debezium::adopt::{Lock, Repairs};

@@ -1,5 +1,4 @@
-//! Prints the steps, progress and next command of a *cutover*, which changes the system that
-//! publishes events.
+//! Prints the steps, progress and next command of a cutover.
 
 use application_core::debezium::cutover::{Cutover, CutoverObserver, Event};
 use domain_core::cutover::CutoverState;

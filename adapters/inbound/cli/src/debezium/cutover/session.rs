@@ -1,5 +1,4 @@
-//! The audit arguments, output and exit codes of the commands that run a *cutover*, a change of the
-//! publishing system.
+//! The audit arguments, output and exit codes of the commands that run a cutover.
 
 use super::render;
 use crate::{Exit, print_line, print_stderr};

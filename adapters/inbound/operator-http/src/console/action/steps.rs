@@ -1,7 +1,5 @@
-//! The steps that bulk actions and replays share: approve, start, pause, resume and cancel.
-//!
-//! A *bulk action* changes many events or records, and a *replay* makes a consumer read a topic
-//! again. Both begin as a preview, and some need a second operator's approval before they start.
+//! The steps that bulk actions and replays share: approve, start, pause, resume and cancel. Both
+//! begin as a preview, and some need a second operator's approval before they start.
 
 use super::{Action, missing};
 use crate::console::page::timestamp;

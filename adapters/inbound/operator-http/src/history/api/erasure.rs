@@ -1,5 +1,4 @@
-//! The routes of *erasures*, which permanently delete an aggregate's or a tenant's data and need
-//! two operators.
+//! The routes of erasures, which need two operators.
 
 use crate::api::Api;
 use crate::api::problem::{ApiError, Code};

@@ -1,5 +1,4 @@
-//! The read routes of reconciliation, the job that looks for missing events and for records without
-//! an event. An *account* is its progress and totals for one destination or subscription.
+//! The read routes of reconciliation.
 
 use crate::api::Api;
 use crate::api::problem::ApiError;

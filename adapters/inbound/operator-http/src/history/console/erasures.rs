@@ -1,5 +1,4 @@
-//! The console pages that list, preview and show *erasures*: permanent deletions of an aggregate's
-//! or a tenant's data.
+//! The console pages that list, preview and show erasures.
 
 use super::erasure_actions::{offered_steps, undelivered_field};
 use crate::console::action::{erasure_preview, erasure_steps};

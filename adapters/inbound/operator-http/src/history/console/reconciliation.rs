@@ -1,6 +1,5 @@
-//! The reconciliation section of the Recovery page. An *account* has the totals of one destination
-//! or subscription, and a *discrepancy* is a missing event or an *unexplained* record, which is in
-//! the topic but has no event in the outbox.
+//! The reconciliation section of the Recovery page. A *discrepancy* is a missing event or an
+//! *unexplained* record, which is in the topic but has no event in the outbox.
 
 use crate::console::context::{Context, Params};
 use crate::console::page::{ErrorPage, badge, command, count, duration, prose};

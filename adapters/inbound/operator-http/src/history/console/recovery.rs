@@ -1,5 +1,4 @@
-//! The console's pages for recovery after a topic has lost records. A *verification* compares the
-//! topic with the events recorded as delivered to it, and a *republish* sends events again.
+//! The console's pages for recovery after a topic has lost records.
 
 use crate::console::action::{republish_preview, verification_action};
 use crate::console::banner;

@@ -1,9 +1,8 @@
-//! The route that previews a bulk action on *held* records, which a consumer could not apply and
-//! which wait for an operator. Its later steps use the routes of [`crate::operator::api::bulk`].
+//! The route that previews a bulk action on held records. Its later steps use the routes of
+//! [`crate::operator::api::bulk`].
 //!
-//! A *bulk action* applies one operator decision to many events or held records. This module also
-//! builds the API's description of every kind of bulk action, in [`details`]. One kind is a
-//! *republish*, which sends delivered events again.
+//! This module also builds the API's description of every kind of bulk action, including a
+//! republish, in [`details`].
 
 use library_operator_api::bulk_records::*;
 

@@ -1,5 +1,4 @@
-//! Validates the query of a list of records that a consumer could not apply: *held* ones, which
-//! wait for an operator, or *retrying* ones.
+//! Validates the query of a list of held or retrying records.
 
 use crate::api::problem::ApiError;
 use crate::api::request::{optional, variant};

@@ -1,5 +1,4 @@
-//! The routes that list, show, retry and skip *held* records: those that a consumer could not
-//! apply, and that block their key until an operator acts.
+//! The routes that list, show, retry and skip held records.
 
 pub(crate) use library_operator_api::inbox::*;
 

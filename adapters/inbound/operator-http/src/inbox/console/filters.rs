@@ -1,8 +1,7 @@
 //! Filter links and pagination for the console's inbox page.
 //!
-//! The page has two lists of failed records: *held* ones wait for an operator, and *retrying* ones
-//! for their next attempt. The page's query string, [`Params`], has the filters that both lists
-//! share and a cursor for each list.
+//! The page lists held and retrying records separately. Its query string, [`Params`], has the
+//! filters that both lists share and a cursor for each list.
 
 use crate::console::context::Params;
 use crate::console::page::{count, quantity};

@@ -1,7 +1,4 @@
-//! The console's Consumers page, and the page and forms of one failed record.
-//!
-//! A record that a consumer could not apply is either *retrying* automatically, or *held* until an
-//! operator acts. A held record is *released* once an operator has asked for its retry.
+//! The console's Consumers page, and the page and forms of one held or retrying record.
 
 use super::filters::{HELD, RECORD_FILTER, RETRYING, chosen};
 use super::record_actions::{RecordState, record_buttons};

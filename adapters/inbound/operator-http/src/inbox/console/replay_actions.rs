@@ -1,8 +1,5 @@
-//! Describes the console's actions on a *replay*, which makes a consumer read part of its topic
-//! again: the preview, and the steps after it.
-//!
-//! A replay that *reprocesses* also applies events that were applied before. The API calls that
-//! `anew`.
+//! Describes the console's actions on a replay: the preview, and the steps after it. The API calls
+//! reprocessing `anew`.
 
 use crate::console::action::steps::Steps;
 use crate::console::action::{

@@ -1,6 +1,5 @@
-//! The console's pages of *replays*. A replay makes a consumer read part of its topic again. An
-//! operator first previews it, upon which the consumer counts the matching events, and then starts
-//! it. The pages read and act through the operator API.
+//! The console's pages of replays. An operator first previews a replay, upon which the consumer
+//! counts the matching events, and then starts it. The pages read and act through the operator API.
 
 use super::replay_markup;
 use crate::console::action::{replay_preview, replay_steps};

@@ -1,8 +1,7 @@
 //! The console's tables of subscriptions, and of consumers that read Kafka themselves and only
 //! deduplicate here.
 //!
-//! A subscription's lag is its *unread* records and those *stored* in the database. A stored record
-//! that failed is *retrying* automatically, or *held* until an operator acts.
+//! A subscription's lag is its *unread* records and those *stored* in the database.
 
 use super::filters::{HELD, RETRYING};
 use super::replay_actions::dead_letter_replay;

@@ -1,5 +1,4 @@
-//! The routes that preview, approve, apply and monitor a *bulk action*: one operator action, such
-//! as a requeue, on all the events that match a filter.
+//! The routes that preview, approve, apply and monitor a bulk action.
 
 pub(crate) use library_operator_api::bulk::*;
 

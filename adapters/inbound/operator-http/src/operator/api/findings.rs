@@ -1,5 +1,4 @@
-//! Selects the *findings* (detected problems, each with a code) that are returned with the status
-//! of the outbox.
+//! Selects the findings that are returned with the status of the outbox.
 
 pub use library_operator_api::findings::About;
 pub use library_operator_api::findings::Finding;

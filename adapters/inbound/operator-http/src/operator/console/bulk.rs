@@ -1,8 +1,7 @@
-//! The console's pages that preview, list and show *bulk actions*: one operator action, such as a
-//! requeue, on all the events or held records that match a filter.
+//! The console's pages that preview, list and show bulk actions.
 //!
 //! The idempotency key of the form that creates one becomes its id. `word`, the last segment of a
-//! form's URL, names the action or step. A *republish* sends delivered events again.
+//! form's URL, names the action or step.
 
 use crate::console::action::steps::request_facts;
 use crate::console::action::{

@@ -1,6 +1,4 @@
-//! Describes the console's forms for a *bulk action*, one operator action on all the events or held
-//! records that match a filter: the preview, and the steps after it. A *disposition* is the action
-//! taken on each event, such as a requeue.
+//! Describes the console's forms for a bulk action: the preview, and the steps after it.
 
 use super::bulk::verb;
 use crate::console::action::steps::Steps;

@@ -1,7 +1,4 @@
 //! The console page that lists events that need an operator, or that an operator has resolved.
-//!
-//! A *disposition* is an action that changes an event's state, such as a requeue. Later events of
-//! an aggregate are *parked* behind its failed event.
 
 use super::remedy::keep_events;
 use crate::console::action::{

@@ -1,6 +1,5 @@
-//! Describes the console's actions on the outbox as a whole. A *pause* stops delivery, a *freeze*
-//! makes appends fail, and a *rebind* reassigns pending events to a topic's current partitions. The
-//! *authority* is the system that publishes, and each switch of it starts a new *epoch*.
+//! Describes the console's actions on the outbox as a whole. A *rebind* reassigns pending events to
+//! a topic's current partitions.
 //!
 //! Form URLs and request members use the API's names: `fence` and `lift` pause and unpause,
 //! `raised` means paused, `SCOPE` is an aggregate, `admission` is the route of a freeze, and

@@ -2,9 +2,8 @@
 //! under new ids. Each replacement takes the original's place in the queue, so its aggregate stays
 //! in order.
 //!
-//! The tests run on PostgreSQL as the operator role.
-//! No relay runs, so `park` simulates its failures in SQL. A *parked* event waits behind a failed
-//! event of its aggregate. A request's idempotency key becomes the id of its bulk action.
+//! The tests run on PostgreSQL as the operator role. No relay runs, so `park` simulates its
+//! failures in SQL. A request's idempotency key becomes the id of its bulk action.
 
 use super::console::{get_page, respond, signed_in};
 use super::database::{OperatorDatabase, with_database};

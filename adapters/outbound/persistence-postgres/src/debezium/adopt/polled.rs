@@ -1,6 +1,5 @@
 //! Takes over an outbox table from the application's own poller, importing its rows through a view
-//! inside the server. The takeover is a *cutover*, and a *ticket* identifies the process that
-//! currently runs it, the *runner*. Its steps are:
+//! inside the server. The steps of this cutover are:
 //!
 //! 1. `plan_rows` and `import_rows` copy the published rows while the poller runs
 //!    (`Pass::History`).

@@ -1,8 +1,7 @@
 //! Statements for the switch between the relay and CDC.
 //!
-//! The outbox's gate holds an epoch number, the *authority* that publishes in that epoch, and
-//! whether appends are frozen. A *sentinel* is a test event whose delivery proves that a publisher
-//! works.
+//! The outbox's gate holds an epoch number, the authority that publishes in that epoch, and whether
+//! appends are frozen.
 //!
 //! | State | Step | Next state |
 //! |---|---|---|

@@ -1,5 +1,4 @@
-//! Links events to their replacements. An operator *compensates* a failed event by replacing it
-//! with another, and a *position* is an event's number in the outbox.
+//! Links compensated events to their replacements.
 //!
 //! A bulk compensation gives the failed event's position to its replacement, and moves the failed
 //! event to the end of the outbox. A history shows it in its original place.

@@ -3,10 +3,9 @@
 //! probe is a request sent while the circuit breaker is open, and a partition pages (alerts) by
 //! reporting a stall.
 //!
-//! A failed record is *stored* in the database with the later records of its key, as that key's
-//! `rows`; `rows[0]` is the one that blocks the others. It is retried, or *held* for an operator. A
-//! *streak* is a process's failures since its last success. An event is named by its index in the
-//! plan, and key `k` belongs to partition `k % plan.partitions`.
+//! A key's stored records are its `rows`; `rows[0]` is the one that blocks the others. A *streak*
+//! is a process's failures since its last success. An event is named by its index in the plan, and
+//! key `k` belongs to partition `k % plan.partitions`.
 //!
 //! The simulation runs these checks every `CHECK_INTERVAL`. `state.require` records a violation,
 //! and `state.pending` has the time since which each rule has been waiting.

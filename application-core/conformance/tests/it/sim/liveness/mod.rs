@@ -5,9 +5,8 @@
 //! making progress. It must page (report a stall) exactly while it cannot. Each run (a history)
 //! ends with a repaired receiver and the runbook's commands, after which no work may be left.
 //!
-//! The consumer *stores* a failed record for a retry, or *holds* it until an operator *releases* or
-//! skips it. A key's first stored record is its *head*. `Simulation` implements all the consumer's
-//! ports, and an event is named by its index in the plan.
+//! A key's first stored record is its *head*. `Simulation` implements all the consumer's ports, and
+//! an event is named by its index in the plan.
 
 mod checks;
 mod database;

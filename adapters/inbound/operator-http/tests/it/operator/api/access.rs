@@ -4,8 +4,7 @@
 //!
 //! The harness has one failed event, `harness.event`. Its destination is `shop-events`, and it has
 //! no tenant, so a role for the destination `mail` or the tenant `acme` cannot see it. The second
-//! argument of `post` is the idempotency key, and `path` builds an event's route with a suffix. The
-//! API calls a pause a *fence*, an aggregate a *scope*, and an action on an event a *disposition*.
+//! argument of `post` is the idempotency key, and `path` builds an event's route with a suffix.
 
 use super::path;
 use crate::harness::{

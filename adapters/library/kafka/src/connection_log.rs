@@ -11,7 +11,7 @@ use rdkafka::config::{ClientConfig, RDKafkaLogLevel};
 use rdkafka::types::RDKafkaErrorCode as Code;
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt::Display;
-use std::sync::{Mutex, MutexGuard, PoisonError};
+use std::sync::{Condvar, Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
 
 /// The errors of a request for which no connection was open.
@@ -21,6 +21,8 @@ const UNCONNECTED: [Code; 3] = [Code::BrokerTransportFailure, Code::AllBrokersDo
 const TIMED_OUT: [Code; 2] = [Code::OperationTimedOut, Code::TimedOutQueue];
 /// A broker that needs a login ends a connection without one at its first request, within this time.
 const FIRST_REQUEST: Duration = Duration::from_secs(2);
+/// How long the thread that reads the log may lag behind a request's error.
+const LOG_DELAY: Duration = Duration::from_secs(2);
 /// A TLS record starts with its type, and then the protocol's version.
 const TLS_ALERT: u8 = 0x15;
 const TLS_HANDSHAKE: u8 = 0x16;
@@ -33,6 +35,8 @@ pub struct ConnectionLog {
     listed: Vec<String>,
     has_sasl_login: bool,
     state: Mutex<State>,
+    /// Notified when a listener turns out to be a controller's.
+    controller_found: Condvar,
 }
 
 #[derive(Debug, Default)]
@@ -55,7 +59,8 @@ impl ConnectionLog {
         config.set("debug", "broker").set_log_level(RDKafkaLogLevel::Debug);
         let protocol = config.get("security.protocol").unwrap_or_default();
         let has_sasl_login = protocol.to_ascii_lowercase().starts_with("sasl");
-        Self { listed: connection.brokers.clone(), has_sasl_login, state: Mutex::default() }
+        let listed = connection.brokers.clone();
+        Self { listed, has_sasl_login, state: Mutex::default(), controller_found: Condvar::new() }
     }
 
     /// Updates the failures from one line of librdkafka's log.
@@ -96,6 +101,7 @@ impl ConnectionLog {
                     Diagnosis::new(Service::KafkaController, Step::Protocol, address, cause);
                 let ip = state.dialled.get(address).cloned().unwrap_or_default();
                 state.failures.insert((address.to_owned(), ip), diagnosis);
+                self.controller_found.notify_all();
 
                 // The connection stays open, but it cannot explain a timeout as a slow answer.
                 if let Some((thread, _)) = line.split_once("]: ") {
@@ -141,6 +147,18 @@ impl ConnectionLog {
         let reason = (is_unconnected || is_unsupported).then(|| failure.to_string())?;
         let failure = Failure::new(Certainty::NotAccepted, FailureClass::BrokerUnavailable, reason);
         Some(failure.caused_by(Cause::Connection))
+    }
+
+    /// Like [`Self::diagnose`], for a client whose log another thread reads. A controller fails a
+    /// request at once, so this blocks until the line that explains it has arrived.
+    pub fn await_diagnosis(&self, error: &impl Display) -> Option<Failure> {
+        if error.to_string().contains(&Code::UnsupportedFeature.to_string()) {
+            let is_unexplained = |state: &mut State| {
+                state.failures.values().all(|failure| failure.service() != Service::KafkaController)
+            };
+            drop(self.controller_found.wait_timeout_while(self.state(), LOG_DELAY, is_unexplained));
+        }
+        self.diagnose(error)
     }
 
     /// Adds a failed connection to the reason for a record's timeout. Other brokers may be usable.
@@ -360,5 +378,19 @@ mod tests {
         let recovered = log_of(&[("FAIL", REFUSED), UP]);
         assert_eq!(recovered.diagnose(&Code::BrokerTransportFailure), None);
         assert_eq!(recovered.explain_timeout("timed out"), "timed out");
+    }
+
+    #[test]
+    fn diagnoses_a_controller_whose_log_line_follows_the_error() {
+        let log = log_of(&[UP]);
+        std::thread::scope(|scope| {
+            let diagnosis = scope.spawn(|| log.await_diagnosis(&Code::UnsupportedFeature));
+            std::thread::park_timeout(Duration::from_millis(50));
+            let line = format!("{NAME}: Failing MetadataResponse (25 bytes) with CorrId 0");
+            log.record(RDKafkaLogLevel::Debug, "UNSUPPORTED", &line);
+
+            let reason = diagnosis.join().expect("no panic").expect("a diagnosis").reason;
+            assert!(reason.contains("a KRaft controller's"), "{reason}");
+        });
     }
 }

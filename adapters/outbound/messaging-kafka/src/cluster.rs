@@ -275,7 +275,7 @@ impl View {
                 let reports = producer.reports();
                 let cause = no_token
                     .or_else(|| reports.refusal(since))
-                    .or_else(|| reports.watch.connections.diagnose(&failure));
+                    .or_else(|| reports.watch.connections.await_diagnosis(&failure));
                 Self::of(cause.unwrap_or(failure))
             }
         }

@@ -89,6 +89,12 @@ impl Parameters {
         pairs.pop().map(|(_, value)| value)
     }
 
+    /// The last value of a parameter that stays to be reported; empty if it is absent.
+    pub(super) fn peek(&self, name: &str) -> &str {
+        let last = self.remaining.iter().rfind(|parameter| parameter.name == name);
+        last.map_or("", |parameter| &parameter.value)
+    }
+
     /// Removes the parameters with matching names and returns them in order.
     pub(super) fn take_all(&mut self, matches: impl Fn(&str) -> bool) -> Vec<(String, String)> {
         let taken = self.remaining.extract_if(.., |parameter| matches(&parameter.name));

@@ -38,6 +38,7 @@ pub(crate) fn parse(text: &str, policy: TlsPolicy) -> Result<Hosts, UrlError> {
         .map(|mode| mode.parse())
         .transpose()
         .map_err(|_| UrlError::Malformed)?;
+    let demands_tls = mode.is_none() && take_older_demand_for_tls(&mut parameters);
     let crl = parameters.take("sslcrl").map(PathBuf::from);
     let requirements = take_requirements(&mut parameters)?;
     let application =
@@ -68,12 +69,16 @@ pub(crate) fn parse(text: &str, policy: TlsPolicy) -> Result<Hosts, UrlError> {
         let mut tls = Tls::from_options(&options);
         tls.crl.clone_from(&crl);
         tls.mode = effective_mode(mode, policy, &address, &tls, &mut parameters);
+        if demands_tls && !tls.is_required() && !address.is_socket() {
+            tls.mode = PgSslMode::Require;
+        }
         if requires_tls && !tls.is_required() && !address.is_local() {
             return Err(UrlError::Unprotected);
         }
         if requirements.channel_binding && !address.is_local() {
             tls.replace_channel_binding()?;
         }
+        refuse_unmet_demands(&address, &tls, &parameters)?;
 
         if address.is_socket() && !matches!(mode, None | Some(PgSslMode::Disable)) {
             parameters.warn("sslmode", "is ignored for Unix sockets, which never use TLS");
@@ -113,6 +118,23 @@ fn effective_mode(
             PgSslMode::VerifyFull
         }
         Some(mode) => mode,
+    }
+}
+
+/// Refuses a host that libpq would protect by a parameter that is not implemented here.
+fn refuse_unmet_demands(
+    address: &Address,
+    tls: &Tls,
+    parameters: &Parameters,
+) -> Result<(), UrlError> {
+    if parameters.peek("gssencmode") == "require" && !address.is_local() && !tls.verifies() {
+        Err(UrlError::GssEncryption)
+    } else if !parameters.peek("requirepeer").is_empty() && address.is_socket() {
+        Err(UrlError::RequirePeer)
+    } else if !parameters.peek("sslcrldir").is_empty() && tls.verifies() {
+        Err(UrlError::RevocationDirectory)
+    } else {
+        Ok(())
     }
 }
 
@@ -171,7 +193,7 @@ fn is_postgresql(scheme: &str) -> bool {
     names.contains(&name) && driver.chars().all(|c| c.is_ascii_alphanumeric() || c == '_')
 }
 
-/// Takes `sslmode`, or `ssl` as asyncpg and JDBC spell it. In a libpq URL, `ssl` is only reported.
+/// Takes `sslmode`, or `ssl` as asyncpg and JDBC spell it. In a libpq URL, `ssl` means less.
 fn take_ssl_mode(text: &str, parameters: &mut Parameters) -> Option<String> {
     let is_libpq = text.starts_with("postgres://") || text.starts_with("postgresql://");
     let mode = parameters.take("sslmode");
@@ -185,6 +207,13 @@ fn take_ssl_mode(text: &str, parameters: &mut Parameters) -> Option<String> {
         "false" => None,
         _ => Some(mode),
     }
+}
+
+/// Takes `ssl=true` and `requiressl=1`, which libpq reads as `sslmode=require`.
+fn take_older_demand_for_tls(parameters: &mut Parameters) -> bool {
+    let demands = [("ssl", "true"), ("requiressl", "1")];
+    let demand = demands.into_iter().find(|(name, value)| parameters.peek(name) == *value);
+    demand.and_then(|(name, _)| parameters.take(name)).is_some()
 }
 
 /// Takes `require_auth` and `channel_binding`, which default to libpq's environment variables.

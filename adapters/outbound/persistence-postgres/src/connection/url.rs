@@ -168,9 +168,50 @@ mod tests {
     }
 
     #[test]
+    fn refuses_a_demand_for_protection_that_the_connection_would_lack() {
+        let error = |url| parse(&format!("postgres://{url}"), TlsPolicy::Optional).err();
+        for (url, name) in [
+            ("db?gssencmode=require", "gssencmode"),
+            ("db?gssencmode=require&sslmode=require", "gssencmode"),
+            ("localhost,db?gssencmode=require", "gssencmode"),
+            ("?host=/tmp&requirepeer=postgres", "requirepeer"),
+            ("db?sslmode=verify-full&sslcrldir=/crls", "sslcrldir"),
+        ] {
+            let message = error(url).expect(url).to_string();
+            assert!(message.contains(name), "{url}: {message}");
+        }
+
+        // Each of these is as well protected as with libpq.
+        for url in [
+            "db?gssencmode=prefer",
+            "db?gssencmode=require&sslmode=verify-full",
+            "localhost?gssencmode=require",
+            "db?requirepeer=postgres",
+            "?host=/tmp&requirepeer=",
+            "db?sslmode=require&sslcrldir=/crls",
+        ] {
+            assert_eq!(error(url), None, "{url}");
+        }
+    }
+
+    #[test]
+    fn the_older_demands_for_tls_raise_the_mode_and_never_lower_it() {
+        for (query, policy, mode) in [
+            ("ssl=true", TlsPolicy::Optional, PgSslMode::Require),
+            ("requiressl=1", TlsPolicy::Optional, PgSslMode::Require),
+            ("requiressl=0", TlsPolicy::Optional, PgSslMode::Prefer),
+            ("ssl=true&sslmode=disable", TlsPolicy::Optional, PgSslMode::Disable),
+            ("ssl=true", TlsPolicy::Encrypted, PgSslMode::VerifyFull),
+        ] {
+            let hosts = parse(&format!("postgres://db?{query}"), policy).expect(query);
+            assert_eq!(hosts.endpoints[0].options.get_ssl_mode() as u8, mode as u8, "{query}");
+        }
+    }
+
+    #[test]
     fn warns_by_name_without_showing_secrets() {
         for (query, name) in [
-            ("sslmode=require&gssencmode=require", "gssencmode"),
+            ("sslmode=verify-full&gssencmode=require", "gssencmode"),
             ("schema=hunter2&pgbouncer=true", "schema"),
             ("sslpassword=hunter2", "sslpassword"),
             ("password=a&hunter2=b", "number 2"),

@@ -32,4 +32,21 @@ pub enum UrlError {
          loopback addresses, but sslmode is disable; remove one of the two"
     )]
     Unbound,
+    /// The URL requires GSSAPI encryption of a remote host, and TLS does not make up for it.
+    #[error(
+        "gssencmode=require cannot be met, because GSSAPI is not supported; add \
+         sslmode=verify-full, which protects the connection as well, or remove the parameter"
+    )]
+    GssEncryption,
+    /// The URL requires a check of the user behind a Unix socket.
+    #[error(
+        "requirepeer cannot be checked; keep the socket in a directory to which only the server \
+         can write, such as /var/run/postgresql, and remove the parameter"
+    )]
+    RequirePeer,
+    /// The URL requires a check against a directory of revocation lists.
+    #[error(
+        "sslcrldir is not supported; join its lists into one PEM file, and name that in sslcrl"
+    )]
+    RevocationDirectory,
 }

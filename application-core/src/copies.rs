@@ -34,8 +34,8 @@ impl fmt::Display for CopySign {
         }
 
         f.write_str(
-            " It sends and consumes nothing, and appended events wait. If it is the production \
-             database, run `countersign outbox claim`; after a restore, first repeat the lost \
+            " It sends, consumes and runs nothing, and appended events wait. If it is the \
+             production database, run `countersign outbox claim`; after a restore, first repeat the lost \
              erasures and skips (runbooks/database.md). If it is a staging or test copy, give it \
              its own topics and webhook URLs, and run `countersign outbox detach`",
         )?;
@@ -43,7 +43,7 @@ impl fmt::Display for CopySign {
         if matches!(self, Self::UnknownAddress(_)) {
             f.write_str(
                 ". If your provider changes the address in every failover, set postgres.address = \
-                 \"changing\", or call `changing_address` on a Rust consumer",
+                 \"changing\", or call `changing_address` on a Rust consumer or session service",
             )?;
         }
         Ok(())

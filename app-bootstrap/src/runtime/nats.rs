@@ -315,12 +315,16 @@ pub(crate) fn postgres(
     key: &'static str,
     url: &Secret,
 ) -> anyhow::Result<PostgresStore> {
-    let store = PostgresStore::at(
+    let mut store = PostgresStore::at(
         url.read().context(key)?.expose_secret(),
         nats.tls_policy,
         DATABASE_CONNECTIONS,
     )
     .context(key)?;
+    if nats.has_changing_address {
+        store = store.with_changing_address();
+    }
+
     for warning in store.url_warnings() {
         tracing::warn!("{key} URL: {warning}");
     }

@@ -64,6 +64,23 @@ BEGIN
     RETURN held;
 END $$;
 
+-- Ends the pending commands of sessions, because the original runs them, and their effects may be outside the database.
+CREATE OR REPLACE FUNCTION end_inherited_commands() RETURNS void LANGUAGE plpgsql SET search_path FROM CURRENT
+AS $$
+DECLARE
+    command record;
+BEGIN
+    FOR command IN SELECT session, command_id FROM command_pending WHERE session <> 'operators'
+                    ORDER BY session, sequence LOOP
+        -- Like a worker, lock the session before the command, and finish the command as its owner.
+        PERFORM FROM command_session WHERE session = command.session FOR NO KEY UPDATE;
+        UPDATE command_pending SET owner = 'detach' WHERE command_id = command.command_id;
+        PERFORM finish_command(command.session, command.command_id, 'detach', false, '{UNCERTAIN}', '{NULL}',
+            ARRAY['{"code":"detached","message":"this database is a copy, and left the command to its original",'
+                  '"retryable":false}'], NULL);
+    END LOOP;
+END $$;
+
 -- Gives the subscriptions the consumer groups of the new store id (`own_group`). Those have no commits in Kafka, so
 -- they start at the offsets that this database has inherited.
 CREATE OR REPLACE FUNCTION rename_inherited_groups() RETURNS void LANGUAGE plpgsql
@@ -142,6 +159,10 @@ BEGIN
     held := hold_inherited_events();
     PERFORM rename_inherited_groups();
     PERFORM pause_inherited_subscriptions();
+    PERFORM end_inherited_commands();
+
+    -- The original continues the unsettled NATS operations. To an executor, an operation without a row is indeterminate.
+    DELETE FROM interaction_operation WHERE due_ms IS NOT NULL;
 
     -- Forget that the original was served, which would mark this database as a copy (R__05_inbox_copies_signs.sql).
     DELETE FROM outbox_served_instance WHERE instance <> database_instance();

@@ -9,8 +9,9 @@
 -- The second sign depends on the URL, so each process is judged by itself.
 --
 -- Entry points, and their callers:
--- - `enter_service`: a process, before it starts or continues to send or consume. The database then counts as served.
--- - `copy_sign`: `preflight`.
+-- - `enter_service`: a process, before it sends, consumes, or runs commands or NATS operations. The database then counts
+--   as served.
+-- - `copy_sign`: `preflight`, and a command that only reads NATS operations.
 -- - `reported_copy` and `is_refused`: the status and reconciliation.
 -- - `is_in_service`: `countersign outbox detach`.
 -- - `claim_outbox`: `countersign outbox claim`.

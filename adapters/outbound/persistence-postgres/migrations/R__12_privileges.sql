@@ -155,7 +155,7 @@ BEGIN
         GRANT SELECT, INSERT ON command_update TO countersign_session;
         GRANT SELECT, INSERT, UPDATE, DELETE ON command_pending TO countersign_session;
         GRANT EXECUTE ON FUNCTION dequeue_command, read_session, command_route, admit_command, unlease_command,
-            claim_commands, finish_command
+            claim_commands, finish_command, enter_service
            TO countersign_session;
     END IF;
 END $$;
@@ -248,6 +248,7 @@ BEGIN
         GRANT USAGE ON SCHEMA countersign TO countersign_executor;
         GRANT SELECT, INSERT, UPDATE, DELETE ON interaction_operation TO countersign_executor;
         GRANT SELECT, INSERT, DELETE ON interaction_entry TO countersign_executor;
+        GRANT EXECUTE ON FUNCTION enter_service, copy_sign TO countersign_executor;
         -- `status` compares those tables if the schema has its version.
         GRANT SELECT ON installation TO countersign_executor;
         IF to_regclass('countersign.migration') IS NOT NULL THEN

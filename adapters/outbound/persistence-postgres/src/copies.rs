@@ -4,15 +4,21 @@
 //! To *enter service* is to pass this check, and be recorded as a process that uses the database.
 //! `R__05_inbox_copies_signs.sql` has the rules.
 //!
-//! Invariant: a store enters service in the transaction that takes or renews a lease, so the
-//! check applies to the database that grants the lease, even after a failover.
+//! Invariant: a relay or a consumer enters service in the transaction that takes or renews its
+//! lease, so the check applies to the database that grants the lease, even after a failover.
 
 use crate::PostgresStore;
 use crate::connection::Hosts;
 use crate::errors::{Fault, Result};
 use crate::store::Tx;
 use application_core::copies::CopySign;
+use application_core::inbox::ports::GroupStore;
+use application_core::signal::lock;
 use application_core::store::StoreError;
+use std::time::{Duration, Instant};
+
+/// How long [`PostgresStore::require_service`] trusts a check that has passed.
+const CHECK_INTERVAL: Duration = Duration::from_secs(1);
 
 impl PostgresStore {
     /// Declares that a failover changes the database's address, so that only other object ids are a
@@ -42,6 +48,27 @@ impl PostgresStore {
         decode(sign, addresses)
     }
 
+    /// Fails while the database may be a copy. Session hosts and NATS executors hold no standing
+    /// lease, so they call this before they take work.
+    pub(crate) async fn require_service(&self) -> Result<(), StoreError> {
+        if lock(&self.entered_service_at).is_some_and(|at| at.elapsed() < CHECK_INTERVAL) {
+            return Ok(());
+        }
+
+        refuse(GroupStore::enter_service(self).await?)?;
+        *lock(&self.entered_service_at) = Some(Instant::now());
+        Ok(())
+    }
+
+    /// Like [`Self::require_service`], but a store that has only read so far does not enter
+    /// service. An operator's tunnel therefore does not become a known address.
+    pub(crate) async fn require_no_copy(&self) -> Result<(), StoreError> {
+        if lock(&self.entered_service_at).is_some() {
+            return self.require_service().await;
+        }
+        refuse(self.copy_sign().await?)
+    }
+
     /// The sign that the `status` command shows, whatever this store's URL is.
     pub(crate) async fn reported_copy(&self) -> Result<Option<CopySign>, StoreError> {
         let read = || {
@@ -69,6 +96,10 @@ impl PostgresStore {
     fn addresses(&self) -> Option<Vec<String>> {
         self.has_stable_address.then(|| addresses(&self.pool.hosts()))
     }
+}
+
+fn refuse(sign: Option<CopySign>) -> Result<(), StoreError> {
+    sign.map_or(Ok(()), |sign| Err(StoreError::Refused { what: sign.to_string(), unready: true }))
 }
 
 /// One address for each host of a URL.

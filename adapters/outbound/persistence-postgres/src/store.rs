@@ -58,6 +58,8 @@ pub struct PostgresStore {
     /// The token by which a database recognizes this store and its clones.
     pub(crate) registration: [u8; 16],
     pub(crate) has_stable_address: bool,
+    /// When this store or a clone last passed the check for a copy in `require_service`.
+    pub(crate) entered_service_at: Arc<std::sync::Mutex<Option<std::time::Instant>>>,
     planner_settings: &'static [(&'static str, &'static str)],
 }
 
@@ -107,6 +109,7 @@ impl PostgresStore {
             heartbeat: Arc::default(),
             registration: uuid::Uuid::new_v4().into_bytes(),
             has_stable_address: true,
+            entered_service_at: Arc::default(),
             planner_settings: PLANS,
         }
     }

@@ -16,10 +16,11 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 /// The keys that are valid outside `[nats]` in a profile without an outbox.
-const SHARED: [&str; 4] = [
+const SHARED: [&str; 5] = [
     keys::ENVIRONMENT.name,
     keys::EXPECTED_STATE.name,
     keys::METRICS_LISTEN.name,
+    keys::POSTGRES_ADDRESS.name,
     keys::POSTGRES_SERVER_CERTIFICATE.name,
 ];
 
@@ -36,6 +37,8 @@ pub(crate) struct Nats {
     /// The PostgreSQL URL. Without one, the executor uses `state_file`.
     pub(crate) database: Option<Secret>,
     pub(crate) tls_policy: TlsPolicy,
+    /// Whether a failover is declared to change the database's address.
+    pub(crate) has_changing_address: bool,
     pub(crate) state_file: PathBuf,
     /// The directory of the AsyncAPI contracts.
     pub(crate) bundle: Option<PathBuf>,
@@ -140,6 +143,7 @@ impl Nats {
             connection: NatsConnection::of(values, file),
             database: values.find(keys::NATS_DATABASE).cloned(),
             tls_policy: values.tls_policy(),
+            has_changing_address: values.get(keys::POSTGRES_ADDRESS) == "changing",
             state_file: path(keys::NATS_STATE_FILE)
                 .unwrap_or_else(|| file.with_file_name("operations.db")),
             bundle: path(keys::NATS_BUNDLE),

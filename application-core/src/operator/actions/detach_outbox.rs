@@ -10,7 +10,7 @@ pub(super) static DESCRIPTOR: Descriptor = Descriptor {
     route: "/database/detach",
     command: ["outbox", "detach"],
     title: "Detach this copy",
-    summary: "Make a copy of a database independent: give it a new store ID and its own consumer groups, keep it from the original's topics, hold its pending events, and pause its subscriptions",
+    summary: "Make a copy of a database independent: give it a new store ID and its own consumer groups, keep it from the original's topics, hold its pending events, pause its subscriptions, and end its pending commands and NATS operations",
     subject: None,
     options: &[
         Parameter {

@@ -71,6 +71,14 @@ impl Builder {
         self
     }
 
+    /// Declares that a failover changes the database's address. An unknown address then does not
+    /// make the service treat the database as a copy.
+    #[must_use]
+    pub fn changing_address(mut self) -> Self {
+        self.database = self.database.with_changing_address();
+        self
+    }
+
     /// Sets how many commands run at once, each with its own connection; 8 by default.
     #[must_use]
     pub fn concurrency(mut self, commands: u32) -> Self {

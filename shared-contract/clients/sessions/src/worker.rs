@@ -78,24 +78,27 @@ impl Worker {
                 reserved = slots.reserve_all() => reserved,
             };
 
-            let (claimed, pause) = match self.executor.claim(token, free.len()).await {
-                Ok(claimed) => (claimed, POLL),
+            // After an error the queue is unknown, and the database may be a copy that runs nothing.
+            let pause = match self.executor.claim(token, free.len()).await {
+                Ok(claimed) => {
+                    // A slot that stays free means that no further command is ready.
+                    let is_full = claimed.len() == free.len();
+                    for (slot, claim) in free.into_iter().zip(claimed) {
+                        slot.fill(claim);
+                    }
+                    if is_full {
+                        continue;
+                    }
+                    slots.set_backlog(false);
+                    POLL
+                }
                 Err(error) => {
                     tracing::warn!(?error, "cannot claim session commands; retrying in 2 s");
-                    (Vec::new(), POLL_AFTER_ERROR)
+                    drop(free);
+                    POLL_AFTER_ERROR
                 }
             };
 
-            // A slot that stays free means that no further command is ready.
-            let is_full = claimed.len() == free.len();
-            for (slot, claim) in free.into_iter().zip(claimed) {
-                slot.fill(claim);
-            }
-            if is_full {
-                continue;
-            }
-
-            slots.set_backlog(false);
             tokio::select! {
                 () = &mut shutdown => return,
                 () = self.store.submitted() => {}

@@ -41,6 +41,7 @@ impl InteractionStore for PostgresStore {
     /// The time, the operation's revision, and its entries after the revision `after`. The query
     /// returns a row even without an operation, whose revision is then 0.
     async fn load(&self, id: &str, after: u64) -> Result<Loaded, StoreError> {
+        self.require_no_copy().await?;
         self.run(async |mut tx| {
             let load = sqlx::query(concat!(
                 "SELECT ",
@@ -67,6 +68,7 @@ impl InteractionStore for PostgresStore {
     }
 
     async fn commit(&self, commit: &Commit) -> Result<Committed, StoreError> {
+        self.require_service().await?;
         self.run(async |mut tx| {
             let row = &commit.summary;
             let revision = signed(commit.expected) + 1;
@@ -109,6 +111,7 @@ impl InteractionStore for PostgresStore {
         limit: u32,
         postpone_ms: u64,
     ) -> Result<Vec<String>, StoreError> {
+        self.require_service().await?;
         self.run(async |tx| {
             let take = sqlx::query(concat!(
                 "WITH due AS (

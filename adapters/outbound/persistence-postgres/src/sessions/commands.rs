@@ -89,6 +89,7 @@ impl CommandStore for PostgresStore {
         worker: ClaimToken,
         lease: Duration,
     ) -> Result<Option<Dispatched>, StoreError> {
+        self.require_service().await?;
         self.run(async |mut tx| {
             let renew = "UPDATE countersign.command_pending \
                             SET owned_until = clock_timestamp() + $3 * interval '1 second' \

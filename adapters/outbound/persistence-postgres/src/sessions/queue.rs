@@ -377,6 +377,8 @@ impl CommandQueue<HandlerTx> for PostgresSessions {
         lease: Duration,
         limit: usize,
     ) -> Result<Vec<ClaimedCommand>, StoreError> {
+        self.store.require_service().await?;
+
         let actors = Vec::from_iter(routes.iter().map(|route| route.actor.as_str()));
         let names = Vec::from_iter(routes.iter().map(|route| route.name.as_str()));
         let profiles = Vec::from_iter(routes.iter().map(|route| route.profile.as_str()));

@@ -14,7 +14,9 @@ use application_core::copies::CopySign;
 use application_core::inbox::ports::{EventLog, GroupStore as _, LeaseOutcome};
 use application_core::relay::ports::{LeaseRequest, RelayStore};
 use domain_core::identity::ClaimToken;
+use nats_core::ports::{Commit, Committed, InteractionStore as _, ListFilter, Summary};
 use outbound_persistence_postgres::{PostgresStore, TlsPolicy};
+use sessions_core::ports::CommandStore as _;
 use sqlx::{AssertSqlSafe, Executor as _};
 use std::time::Duration;
 
@@ -234,5 +236,76 @@ fn a_running_process_that_meets_a_copy_loses_its_leases() {
 
         execute(test_db, "SELECT claim_outbox()").await;
         assert_eq!(leases().await, (true, true));
+    });
+}
+
+/// The first commit of a NATS operation, which is due at once unless it is settled.
+fn operation(id: &str, is_settled: bool) -> Commit {
+    let summary = Summary {
+        id: id.to_owned(),
+        name: "checkCredit".to_owned(),
+        closure_digest: "digest".to_owned(),
+        state: "RUNNING".to_owned(),
+        created_ms: 1,
+        updated_ms: 1,
+        due_ms: (!is_settled).then_some(1),
+    };
+    Commit { summary, expected: 0, invocation: id.to_owned(), entry: "{}".into(), snapshot: true }
+}
+
+#[test]
+fn a_copy_continues_nats_operations_only_if_it_is_claimed() {
+    for (decision, due) in [("claim_outbox", &["open"][..]), ("detach_outbox", &[])] {
+        run(async |test_db| {
+            let options = test_db.options(Login::Owner).options([("role", "countersign_executor")]);
+            let original = PostgresStore::new(options.clone(), 1);
+            for commit in [operation("open", false), operation("settled", true)] {
+                assert_eq!(original.commit(&commit).await.unwrap(), Committed::Saved);
+            }
+
+            execute(test_db, RESTORE).await;
+            let copy = PostgresStore::new(options, 1);
+            for error in [
+                copy.take_due("digest", 10, 0).await.unwrap_err(),
+                copy.load("open", 0).await.unwrap_err(),
+                copy.commit(&operation("new", false)).await.unwrap_err(),
+            ] {
+                assert!(error.to_string().contains("`countersign outbox claim`"), "{error}");
+            }
+            let everything = ListFilter { limit: 10, ..ListFilter::default() };
+            assert_eq!(copy.list(&everything).await.unwrap().len(), 2);
+
+            execute(test_db, &format!("SELECT {decision}()")).await;
+            assert_eq!(copy.take_due("digest", 10, 0).await.unwrap(), due);
+            assert_eq!(copy.load("settled", 0).await.unwrap().revision, 1);
+        });
+    }
+}
+
+#[test]
+fn reading_a_nats_operation_records_no_address() {
+    run(async |test_db| {
+        enter_service(&process(test_db, FIRST)).await;
+        process(test_db, SECOND).load("open", 0).await.unwrap();
+
+        execute(test_db, RESTART).await;
+        assert_eq!(enter_service(&process(test_db, SECOND)).await, "address");
+    });
+}
+
+#[test]
+fn a_copy_dispatches_no_command_of_a_declared_session() {
+    run(async |test_db| {
+        let options = test_db.options(Login::Owner).options([("role", "countersign_session")]);
+        let (session, worker) = ("jobs".parse().unwrap(), ClaimToken::from_random([1; 16]));
+        let dispatch = async || {
+            let process = PostgresStore::new(options.clone(), 1);
+            process.dispatch(&session, worker, Duration::from_secs(1)).await
+        };
+        dispatch().await.unwrap();
+
+        execute(test_db, RESTORE).await;
+        let error = dispatch().await.unwrap_err();
+        assert!(error.to_string().contains("may be a copy"), "{error}");
     });
 }

@@ -1,11 +1,12 @@
 //! A session service (the *host*) is identified by its *source*, which changes when its database is
-//! restored. It then admits no command that a client meant for the old source.
+//! restored. It then admits no command that a client meant for the old source. In a database that
+//! may be a copy, it runs no command until an operator has claimed or detached that.
 //!
 //! To *admit* a command is to save it, which adds a row to `command_update`. `Shop::idle` is a
 //! service that admits commands without running them, and its closure may configure it.
 //! `order(5, "")` is an input of five cents without a simulated fault.
 
-use crate::client::order;
+use crate::client::{Client, order};
 use crate::database::SessionDatabase;
 use crate::following::{client, profile};
 use crate::shop::Shop;
@@ -13,6 +14,8 @@ use countersign_sessions::client::{ClientError, Violation};
 use serde_json::json;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering::SeqCst};
+use std::time::Duration;
+use testkit::wait::pass;
 
 /// Generates a new identity, as a restore does.
 const NEW_SOURCE: &str = "UPDATE countersign.command_host SET id = DEFAULT";
@@ -64,5 +67,54 @@ async fn the_admitting_transaction_checks_the_source() {
         assert!(matches!(result, Err(ClientError::Violation(Violation::OtherHost))), "{result:?}");
         assert_eq!(database.count("countersign.command_update WHERE session = 's'").await, 1);
     }
+    database.remove().await;
+}
+
+/// A database that a service has used, with the pending payment `inherited`, as a restored dump
+/// shows it: with other object ids. A new service runs on it, and has admitted the payment `new`.
+async fn copy_with_two_payments() -> (SessionDatabase, Shop, Client) {
+    let database = SessionDatabase::create().await;
+    let original = Shop::idle(&database.name, |actor| actor).await;
+    Client::connect(original.server.address()).await.start("inherited", "charge", "").await;
+    database.execute("INSERT INTO countersign.outbox_served_instance VALUES (true, '0/1/2')").await;
+
+    let shop = Shop::start(&database).await;
+    pass(Duration::from_millis(500)).await;
+    let mut client = Client::connect(shop.server.address()).await;
+    client.open("inherited").await;
+    client.start("new", "charge", "").await;
+
+    pass(Duration::from_millis(500)).await;
+    assert_eq!(database.count("countersign.command_pending WHERE attempts = 0").await, 2);
+    (database, shop, client)
+}
+
+#[tokio::test]
+async fn a_restored_database_runs_its_commands_once_it_is_claimed() {
+    let (database, _shop, mut client) = copy_with_two_payments().await;
+
+    database.execute("SELECT countersign.claim_outbox()").await;
+    for id in ["inherited", "new"] {
+        assert_eq!(client.outcome(id).await["status"], "completed");
+    }
+    assert_eq!(database.count("external WHERE kind = 'charged'").await, 2);
+    database.remove().await;
+}
+
+#[tokio::test]
+async fn a_detached_copy_leaves_its_pending_commands_to_the_original() {
+    let (database, _shop, mut client) = copy_with_two_payments().await;
+    client.submit("inherited", "behind", "charge", order(5, "")).await;
+
+    database.execute("SELECT countersign.detach_outbox()").await;
+    for id in ["inherited", "behind", "new"] {
+        let outcome = client.outcome(id).await;
+        assert_eq!(outcome["status"], "uncertain", "{outcome}");
+        assert_eq!(outcome["error"]["code"], "detached", "{outcome}");
+    }
+
+    client.submit("inherited", "own", "charge", order(5, "")).await;
+    assert_eq!(client.outcome("own").await["status"], "completed");
+    assert_eq!(database.count("external WHERE kind = 'charged'").await, 1);
     database.remove().await;
 }

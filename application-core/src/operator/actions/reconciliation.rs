@@ -87,15 +87,20 @@ pub(super) mod acknowledge {
 }
 
 fn acknowledged(outcome: &Value) -> String {
-    let mut lines = vec![format!("Discrepancies acknowledged: {}.", outcome["acknowledged"])];
-    if outcome["more"] == true {
-        lines.push("More match, so repeat this action.".to_owned());
-    }
-
     let waived = outcome["unverifiedDestinations"].as_array().into_iter().flatten();
-    lines.extend(waived.filter_map(Value::as_str).map(|name| {
+    let mut lines = Vec::from_iter(waived.filter_map(Value::as_str).map(|name| {
         format!("Gave up the verification of {name}, so a loss in its topic stays unnoticed.")
     }));
+
+    let remaining = if lines.is_empty() {
+        lines.push(format!("Discrepancies acknowledged: {}.", outcome["acknowledged"]));
+        "More match, so repeat this action."
+    } else {
+        "Discrepancies are still open. List them, and repair them or repeat this action."
+    };
+    if outcome["more"] == true {
+        lines.push(remaining.to_owned());
+    }
     lines.join("\n")
 }
 

@@ -203,27 +203,29 @@ pub(crate) async fn repair(
     })))
 }
 
-/// Accepts the matching discrepancies without a repair, so that they are no longer open.
+/// Gives up the matching verifications that keep failing. If there are none, it accepts the matching
+/// discrepancies without a repair. One call never does both, because its operator has seen only one.
 pub(crate) async fn acknowledge(
     tx: &mut Tx,
     action: &Invocation,
 ) -> Result<Result<Value, Rejection>> {
-    // Waiving stops the job from repeating a failing comparison with the topic's records. It comes
-    // first, because it waits for reconciliation, which locks discrepancies.
     let waive = "SELECT ARRAY(SELECT countersign.waive_verifications($1::jsonb)) AS waived";
     let waived: Vec<String> = tx.scalar(sqlx::query(waive).bind(filter(action))).await?;
-    let acknowledge = sqlx::query("SELECT * FROM countersign.acknowledge_discrepancies($1::jsonb)")
-        .bind(filter(action));
-    let rows = tx.fetch(acknowledge).await?;
-    let row = rows.row()?;
-    let event_ids: Vec<String> = row.get("event_ids")?;
+
+    let (mut acknowledged, mut event_ids) = (0, Vec::<String>::new());
+    if waived.is_empty() {
+        let acknowledge = "SELECT * FROM countersign.acknowledge_discrepancies($1::jsonb)";
+        let rows = tx.fetch(sqlx::query(acknowledge).bind(filter(action))).await?;
+        let row = rows.row()?;
+        (acknowledged, event_ids) = (row.count("acknowledged")?, row.get("event_ids")?);
+    }
 
     // One remaining match is enough to tell the operator to repeat the action. The `false` keeps
     // events past their horizon in the result, and the 1 is the limit.
     let open = "SELECT FROM countersign.open_discrepancies($1::jsonb, false, 1)";
     let open = tx.fetch(sqlx::query(open).bind(filter(action))).await?;
 
-    Ok(match row.count("acknowledged")? {
+    Ok(match acknowledged {
         0 if waived.is_empty() => Err(Rejection::Unchanged(NO_MATCH.to_owned())),
         count => Ok(json!({
             "acknowledged": count,

@@ -107,6 +107,30 @@ async fn an_operators_verification_counts_unless_it_was_acknowledged() {
     await_status_problems(&app, &[]).await;
 }
 
+/// The finding of a failing verification names this very command.
+#[tokio::test(flavor = "multi_thread")]
+async fn giving_up_a_verification_acknowledges_no_missing_event() {
+    let app = app().await;
+    super::append_and_dequeue(&app, 1).await;
+    let serving = app.serve_fast();
+    await_discrepancies(&app, "NOT_PUBLISHED", &ids([1])).await;
+    serving.stop().await;
+
+    // A restart of the database asks for a verification, which then fails.
+    let restart = "UPDATE countersign.outbox_account SET server = 'before'; \
+                   SELECT countersign.reconcile('shop-events', false, 1); \
+                   UPDATE countersign.outbox_verification SET error = 'no Read ACL'";
+    sql(&app, restart).await;
+
+    let acknowledge = "reconciliation acknowledge --destination shop-events";
+    let result = run_audited(&app, acknowledge);
+    assert!(result.contains("Gave up the verification"), "{result}");
+    assert_eq!(super::discrepancies(&app, &[]).len(), 1, "{result}");
+
+    run_audited(&app, acknowledge);
+    assert_eq!(super::discrepancies(&app, &[]).len(), 0);
+}
+
 /// Age explains the first deletion and the size limit explains the second, so neither starts a
 /// verification. The third empties the partition, which a size limit never does, so e-16 to e-30
 /// are reported.

@@ -56,6 +56,9 @@ requests! {
         #[serde(default)]
         #[schema(minimum = 0)]
         rate: u32,
+        /// Accept that a subscription gets an event after it has applied a later one of the same aggregate.
+        #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+        out_of_order: bool,
     }
 }
 

@@ -97,6 +97,7 @@ BEGIN
                    (SELECT bool_or(filter_accepts(f.contracts, c.contract_id)) FROM inbox_filter f
                      WHERE f.consumer_id = s.consumer_id AND f.until_offsets IS NULL) IS NOT FALSE AS accepts
               FROM outbox_subscriber s JOIN outbox_contract c USING (destination)
+             WHERE c.ordered
         ), reordered AS (
             -- One row for each subscription and reordered key. `applied` is true, false for a skipped event, or null
             -- for a missing one. The inbox has the event under its tenant, or under `system` if the consumer saw none.

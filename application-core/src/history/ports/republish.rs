@@ -40,6 +40,8 @@ pub struct RepublishSelection {
     pub canary: u32,
     /// Maximum events per second; 0 for no limit.
     pub rate: u32,
+    /// Whether a subscription may get an event after it has applied a later one of its key.
+    pub allows_reordering: bool,
 }
 
 /// The progress of a republish. All fields are from one snapshot, so the totals are final once it
@@ -78,6 +80,11 @@ pub enum RepublishRefusal {
         "the preview timed out; it reads every event since the first match, so split the filter by destination, aggregate or time, or retry when the database is less busy"
     )]
     TimedOut,
+    /// These subscriptions, which are named with their numbers of keys, would apply an old event last.
+    #[error(
+        "old state could overwrite new at {0}, which lacks a selected event but has applied a later one; narrow the filter, or add `--out-of-order` if the subscription accepts late events"
+    )]
+    Reorders(String),
     /// The report does not exist or is unfinished.
     #[error("no finished verification report has this id; check the id, or verify the topic again")]
     NoReport,
@@ -150,7 +157,12 @@ impl RepublishSelection {
 
     /// The arguments, as audited.
     pub fn arguments(&self) -> Value {
-        json!({ "events": self.filter.facts(), "canary": self.canary, "rate": self.rate })
+        let mut arguments =
+            json!({ "events": self.filter.facts(), "canary": self.canary, "rate": self.rate });
+        if self.allows_reordering {
+            arguments["outOfOrder"] = true.into();
+        }
+        arguments
     }
 
     /// The request as it is stored under its idempotency key, to detect duplicates.

@@ -19,6 +19,9 @@ pub struct Republish {
     /// Maximum events per second; 0 is unlimited
     #[arg(long, value_name = "NUMBER", default_value_t = 0)]
     rate: u32,
+    /// Send an event even if a subscription lacks it and has applied a later one of its aggregate
+    #[arg(long)]
+    out_of_order: bool,
     /// Do not ask for confirmation
     #[arg(long)]
     no_input: bool,
@@ -67,6 +70,7 @@ impl Republish {
             },
             canary: self.canary,
             rate: self.rate,
+            out_of_order: self.out_of_order,
             ..why.request()
         };
 

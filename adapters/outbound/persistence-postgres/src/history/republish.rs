@@ -108,6 +108,16 @@ impl Effect<Tx> for RepublishSelection {
             Some(_) => {}
         }
 
+        // A count is null if the check was cut short. That is no certain harm, so it only warns.
+        let reordered = "SELECT string_agg(format('%s (aggregates affected: %s)', key, value), ' and ') \
+                           FROM countersign.outbox_republish, jsonb_each_text(out_of_order) \
+                          WHERE bulk_id = $1 AND value IS NOT NULL";
+        if !self.allows_reordering
+            && let Some(subscriptions) = tx.scalar(sqlx::query(reordered).bind(id.as_str())).await?
+        {
+            return Ok(Err(RepublishRefusal::Reorders(subscriptions)));
+        }
+
         let mut outcome = self.arguments();
         outcome["bulkId"] = id.as_str().into();
         // `selected` counts the matching events, and `scopes` their ordering keys. `matched` also

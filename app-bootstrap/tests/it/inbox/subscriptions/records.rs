@@ -127,11 +127,11 @@ pub(crate) async fn filters_and_counts_beyond_the_first_thousand() {
 }
 
 /// `billing` starts after the first four events, and then applies later events of three of their
-/// aggregates. A republish would give it those aggregates' older events last, so the preview warns.
-/// `complete` has applied everything, and `order-3` has no later event, so neither causes a
-/// warning.
+/// aggregates. A republish would give it those aggregates' older events last, so it must be asked
+/// for, and its preview then warns. `complete` has applied everything, and `order-3` has no later
+/// event, so neither is an obstacle.
 #[tokio::test(flavor = "multi_thread")]
-async fn a_republish_warns_a_subscription_that_has_only_later_events() {
+async fn a_republish_is_refused_while_a_subscription_has_only_later_events() {
     let app = TestApp::ready().await;
     use_least_privilege(&app).await;
     Receiver::start(Duration::ZERO).subscribe(&app, "complete", "");
@@ -149,7 +149,11 @@ async fn a_republish_warns_a_subscription_that_has_only_later_events() {
     await_row_count(&app, "inbox_consumption", 10).await;
     await_row_count(&app, "outbox_waiting", 0).await;
 
-    let preview = run_audited(&app, "events republish --destination shop-events --dry-run");
+    let republish = "events republish --destination shop-events";
+    assert_rejected(&app, &format!("{republish} --no-input"), "billing (aggregates affected: 3)");
+    await_row_count(&app, "outbox_bulk", 0).await;
+
+    let preview = run_audited(&app, &format!("{republish} --out-of-order --dry-run"));
     let id = &query_column(&app, "SELECT bulk_id FROM countersign.outbox_bulk").await[0];
     for text in [preview, http_get(&operator_api(&serving).await, &format!("/console/bulk/{id}"))] {
         assert!(

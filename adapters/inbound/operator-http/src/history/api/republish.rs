@@ -32,6 +32,7 @@ pub(crate) async fn republish(
         filter: filter(request.events.clone())?,
         canary: request.canary,
         rate: request.rate,
+        allows_reordering: request.out_of_order,
     };
     let preview = submit(&api.history, &principal, &key, request.why()?, selection);
     Ok(respond(preview.await?.map_err(problem)?))

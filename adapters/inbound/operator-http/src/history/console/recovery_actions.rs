@@ -4,7 +4,7 @@
 //!
 //! A field is given by its name in the API request, its label, its hint and its CLI flag.
 
-use crate::console::action::{Action, Field, PREVIEWED, TIME_HINT, field, missing};
+use crate::console::action::{Action, Field, Input, PREVIEWED, TIME_HINT, field, missing};
 use crate::console::suggestions::Known;
 use crate::operator::console::bulk_actions::pacing;
 use application_core::operator::Principal;
@@ -60,6 +60,10 @@ pub(crate) fn republish_preview(principal: &Principal) -> Action {
     ];
     // These fields limit the rate, and pause after a trial batch.
     fields.extend(pacing());
+
+    let hint = "Send an event even if a subscription lacks it and has applied a later one.";
+    let out_of_order = field("outOfOrder", "Allow out of order", hint, "--out-of-order");
+    fields.push(Field { input: Input::Flag, read: |_| true.into(), ..out_of_order.optional() });
 
     Action {
         word: "republish",

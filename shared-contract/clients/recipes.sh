@@ -85,7 +85,7 @@ POM
     <project.build.sourceEncoding>UTF-8</project.build.sourceEncoding>
   </properties>
   <dependencies>
-    <dependency><groupId>countersign</groupId><artifactId>countersign</artifactId><version>0.2.0</version></dependency>
+    <dependency><groupId>countersign</groupId><artifactId>countersign</artifactId><version>0.3.0</version></dependency>
   </dependencies>
   <build><plugins>
     $plugin
@@ -123,7 +123,7 @@ recipe_Go() {
     local code
     code=$(block go)
     go mod init shop
-    go mod edit -require countersign@v0.2.0 -replace "countersign=$clients/go"
+    go mod edit -require countersign@v0.3.0 -replace "countersign=$clients/go"
     block bash | bash -e
     cat > main.go <<GO
 package main

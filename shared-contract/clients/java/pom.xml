@@ -3,7 +3,7 @@
   <modelVersion>4.0.0</modelVersion>
   <groupId>countersign</groupId>
   <artifactId>countersign</artifactId>
-  <version>0.2.0</version>
+  <version>0.3.0</version>
   <name>Countersign</name>
   <description>Appends events to the outbox, in the transaction that you already have.</description>
 

@@ -28,7 +28,7 @@
     <dependency>
       <groupId>countersign</groupId>
       <artifactId>countersign</artifactId>
-      <version>0.2.0</version>
+      <version>0.3.0</version>
     </dependency>
     <!-- Micronaut's BOM would select version 1. -->
     <dependency>

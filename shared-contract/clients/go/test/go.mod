@@ -6,7 +6,7 @@ go 1.27.0
 replace countersign => ../
 
 require (
-	countersign v0.2.0
+	countersign v0.3.0
 	github.com/IBM/sarama v1.63.0
 	github.com/jackc/pgx/v5 v5.14.1
 	github.com/lib/pq v1.12.3

@@ -29,7 +29,7 @@
     <dependency>
       <groupId>countersign</groupId>
       <artifactId>countersign</artifactId>
-      <version>0.2.0</version>
+      <version>0.3.0</version>
     </dependency>
     <dependency>
       <groupId>io.quarkus</groupId>

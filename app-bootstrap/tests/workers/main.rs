@@ -9,13 +9,14 @@ mod outside;
 mod program;
 mod receiving;
 mod recovery;
-#[expect(dead_code, reason = "only the last release's binary is needed here")]
+#[expect(dead_code, reason = "only the last release's binary and tree are needed here")]
 #[path = "../compat/release.rs"]
 mod release;
 mod setup;
 mod shop;
 mod sizing;
 mod stopping;
+mod upgrading;
 mod waking;
 
 /// One test for each row, which runs it with the kinds of connection that `$kinds` selects.
@@ -104,6 +105,16 @@ macro_rules! libraries {
                 $(mod $language {
                     rows!(stringify!($language), first_kind: decisions::an_older_serve_sees_ordinary_failures);
                 })+
+
+                #[tokio::test(flavor = "multi_thread")]
+                async fn upgrades_and_rolls_back_under_load_on_postgresql() {
+                    crate::upgrading::upgrades_and_rolls_back_under_load(false).await;
+                }
+
+                #[tokio::test(flavor = "multi_thread")]
+                async fn upgrades_and_rolls_back_under_load_on_kafka() {
+                    crate::upgrading::upgrades_and_rolls_back_under_load(true).await;
+                }
             }
             $(mod $language {
                 common_rows!(stringify!($language));

@@ -71,12 +71,9 @@ impl Program {
             ("POOL", "9"),
         ];
 
-        let log = NamedTempFile::new().unwrap();
-        let output = log.as_file().try_clone().unwrap();
         let mut command = Command::new(launcher(self.language));
         command.args(["run", &self.kind]).envs(defaults).envs(variables.iter().copied());
-        command.stdout(output.try_clone().unwrap()).stderr(output);
-        Worker { child: command.spawn().unwrap(), log }
+        Worker::spawn(command)
     }
 }
 
@@ -85,6 +82,13 @@ fn launcher(language: &str) -> PathBuf {
 }
 
 impl Worker {
+    pub(crate) fn spawn(mut command: Command) -> Self {
+        let log = NamedTempFile::new().unwrap();
+        let output = log.as_file().try_clone().unwrap();
+        command.stdout(output.try_clone().unwrap()).stderr(output);
+        Self { child: command.spawn().unwrap(), log }
+    }
+
     pub(crate) fn log(&self) -> String {
         String::from_utf8_lossy(&fs::read(self.log.path()).unwrap()).into_owned()
     }

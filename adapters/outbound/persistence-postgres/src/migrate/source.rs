@@ -22,7 +22,7 @@ pub(super) const VERSIONED: &[Versioned] = include!(concat!(env!("OUT_DIR"), "/v
 /// the database differs from them.
 pub(super) const REPEATABLE: &str = include!(concat!(env!("OUT_DIR"), "/repeatable.rs"));
 
-/// The markers that were released before [`Versioned::marker`] derived them.
+/// The markers of released migrations that [`Versioned::marker`] cannot derive.
 /// A new migration needs no entry.
 const RELEASED_MARKERS: &[(&str, Option<&str>)] = &[
     ("0001_outbox", Some("outbox_waiting")),
@@ -54,6 +54,8 @@ const RELEASED_MARKERS: &[(&str, Option<&str>)] = &[
     ("0025_republish", None),
     ("0026_erasure", Some("outbox_erasure")),
     ("0027_live_load", None),
+    // Its view has gained columns since, so it is no longer safe to repeat.
+    ("0062_record_state", Some("inbox_stored_record")),
 ];
 
 /// A query that hashes the installed functions and privileges, to detect later changes to them.

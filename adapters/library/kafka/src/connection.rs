@@ -70,6 +70,9 @@ impl Connection {
 
 /// The base librdkafka settings: client id, brokers, security and timeouts.
 pub fn client_config(connection: &Connection) -> ClientConfig {
+    // If librdkafka initialized OpenSSL, the process would free that at exit, under running clients.
+    openssl::init();
+
     let timeout = connection.timeout.as_millis().to_string();
     let setup = connection.timeout.min(Duration::from_secs(5)).as_millis();
     let mut config = ClientConfig::new();

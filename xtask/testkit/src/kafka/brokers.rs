@@ -228,9 +228,7 @@ impl Brokers {
     }
 
     fn client(&self) -> ClientConfig {
-        let mut config = ClientConfig::new();
-        config.set("bootstrap.servers", self.addresses(Listener::Plain).join(","));
-        config
+        super::client_config(&self.addresses(Listener::Plain).join(","))
     }
 
     fn admin(&self) -> (AdminClient<DefaultClientContext>, AdminOptions) {

@@ -10,7 +10,7 @@ use rdkafka::admin::{
 };
 use rdkafka::client::DefaultClientContext;
 use rdkafka::types::RDKafkaErrorCode;
-use rdkafka::{ClientConfig, Offset, TopicPartitionList};
+use rdkafka::{Offset, TopicPartitionList};
 
 pub struct Topic {
     admin: AdminClient<DefaultClientContext>,
@@ -21,8 +21,7 @@ pub struct Topic {
 impl Topic {
     /// `brokers` is a comma-separated list.
     pub fn new(brokers: &str, name: &str) -> Self {
-        let mut config = ClientConfig::new();
-        config.set("bootstrap.servers", brokers);
+        let mut config = super::client_config(brokers);
         config.set("allow.auto.create.topics", "false");
         Self {
             admin: config.create().unwrap(),

@@ -184,9 +184,7 @@ impl TestApp {
     }
 
     pub fn admin(&self) -> Admin {
-        let mut config = ClientConfig::new();
-        config.set("bootstrap.servers", &self.brokers);
-        config.create().unwrap()
+        crate::kafka::client_config(&self.brokers).create().unwrap()
     }
 
     pub fn path(&self) -> &Path {

@@ -145,7 +145,8 @@ GRANT EXECUTE ON FUNCTION json_sha256, schema_identity TO countersign_operator;
 
 -- Session hosts admit and run commands. Their role exists only if it could be created.
 GRANT SELECT ON command_host TO countersign_reader, countersign_operator;
-GRANT EXECUTE ON FUNCTION command_route TO countersign_operator;
+-- The operator role can host declared sessions too.
+GRANT EXECUTE ON FUNCTION command_route, enter_service TO countersign_operator;
 DO $$
 BEGIN
     IF to_regrole('countersign_session') IS NOT NULL THEN

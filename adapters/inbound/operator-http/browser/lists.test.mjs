@@ -130,9 +130,11 @@ test("one bulk skip selects the parked invalid events of a bad deploy too", asyn
   const before = Number(await tab(page, "On hold").locator(".count").innerText());
   for (let round = 0; round < 3; round++) appendMany(10, false, "deploy-");
   await eventually("all 30 are counted", async () => {
-    await page.goto("/console/events?failure=INVALID_PAYLOAD");
+    // With a filter, a tab stops counting at 100.
+    await page.goto("/console/events");
     return (await tab(page, "On hold").innerText()) === `On hold ${before + 30}`;
   });
+  await page.goto("/console/events?failure=INVALID_PAYLOAD");
   await page.getByRole("link", { name: "Skip all" }).click();
   await submit(page, "Skip all");
   await page.getByText(`${before + 30} events of ${before + 10} aggregates`).waitFor();

@@ -77,7 +77,10 @@ pub(super) async fn republish(system: &mut SystemUnderTest, pick: usize) {
         ids.iter().filter(|id| **id == event).count()
     };
     let before = copies().await;
-    system.run_audited(&format!("events republish --aggregate {aggregate} --no-input"));
+
+    // A subscription that was added later lacks the aggregate's first events.
+    let republish = format!("events republish --aggregate {aggregate} --out-of-order --no-input");
+    system.run_audited(&republish);
     eventually("the event is in the topic again", async || (copies().await > before).then_some(()))
         .await;
 }

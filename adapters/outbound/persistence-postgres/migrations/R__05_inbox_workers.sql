@@ -25,11 +25,14 @@ SET LOCAL search_path = countersign, pg_temp;
 CREATE OR REPLACE FUNCTION claim_lifetime() RETURNS interval LANGUAGE sql IMMUTABLE RETURN interval '15 seconds';
 
 -- Returns whether a contract has lately had a worker, which leaves one the time to restart. The contract '*' in
--- `inbox_handler` stands for all, and as an argument for any.
-CREATE OR REPLACE FUNCTION has_worker(consumer text, contract text) RETURNS boolean LANGUAGE sql STABLE
-RETURN EXISTS (SELECT FROM inbox_handler
-                WHERE consumer_id = consumer COLLATE "C" AND (contract = '*' OR contract_id IN (contract, '*'))
-                  AND seen_at > statement_timestamp() - interval '25 seconds');
+-- `inbox_handler` stands for all, and as an argument for any. As a SQL function, it would be planned for each offer.
+CREATE OR REPLACE FUNCTION has_worker(consumer text, contract text) RETURNS boolean LANGUAGE plpgsql STABLE
+AS $$
+BEGIN
+    RETURN EXISTS (SELECT FROM countersign.inbox_handler
+                    WHERE consumer_id = consumer COLLATE "C" AND (contract = '*' OR contract_id IN (contract, '*'))
+                      AND seen_at > statement_timestamp() - interval '25 seconds');
+END $$;
 
 -- Records that these contracts have a worker, unless that was done within five seconds. It waits for no lock.
 CREATE OR REPLACE FUNCTION note_worker(consumer text, contracts text[]) RETURNS void LANGUAGE plpgsql

@@ -56,6 +56,12 @@ const INTENDED_BREAKS: &[(&str, &str, &str)] = &[
         "FUNCTION countersign.absent RENAME TO claim_requests",
         "SCHEMA absent RENAME TO countersign",
     ),
+    // An idle worker keeps a connection, unless that is its pool's last.
+    (
+        "typescript/test/worker.test.ts",
+        r#"application_name: "idle" }"#,
+        r#"application_name: "idle", max: 1 }"#,
+    ),
     // A worker logs an error if no `serve` has registered its subscription.
     (
         JAVA_WORKER_TEST,

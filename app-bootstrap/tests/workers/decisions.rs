@@ -3,7 +3,6 @@
 use crate::program::Program;
 use crate::shop::{NO_SECOND_CHANCE, Shop, seconds};
 use serde_json::json;
-use std::process::{Child, Command};
 use testkit::service::app::TestApp;
 use testkit::service::billing::await_row_count;
 
@@ -89,24 +88,13 @@ pub(crate) async fn pages_for_widespread_rejections(program: &Program) {
     assert_eq!(worker.count("started bounce"), 9);
 }
 
-/// The last release's `serve`, which ends with the test.
-struct OlderServe(Child);
-
-impl Drop for OlderServe {
-    fn drop(&mut self) {
-        // Both fail only if the process has already ended.
-        let _ = self.0.kill();
-        let _ = self.0.wait();
-    }
-}
-
 /// It would offer an event with an outcome that it does not know again at once.
 pub(crate) async fn an_older_serve_sees_ordinary_failures(program: &Program) {
-    let shop = Shop::closed(TestApp::migrated().await, NO_SECOND_CHANCE).await;
+    let mut shop = Shop::closed(TestApp::migrated().await, NO_SECOND_CHANCE).await;
     shop.app.prepare();
-    let mut serve = Command::new(crate::release::released_binary());
-    serve.arg("serve").current_dir(shop.app.path()).env("DATABASE_URL", shop.url());
-    let _serve = OlderServe(serve.spawn().unwrap());
+    shop.app.binary = Some(crate::release::released_binary());
+    let _serve = shop.app.serve();
+    shop.app.binary = None;
 
     // That release counts an attempt if no worker is running.
     let worker = program.start(shop.url(), &[]);

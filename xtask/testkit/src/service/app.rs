@@ -9,9 +9,9 @@ pub use crate::server::signal;
 pub use crate::wait::{LIMIT, eventually, within};
 
 use super::cleanup::Cleanup;
+use crate::kafka::client_config;
 use crate::kafka::topic::Topic;
 use crate::postgres;
-use rdkafka::ClientConfig;
 use rdkafka::admin::AdminClient;
 use rdkafka::client::DefaultClientContext;
 use rdkafka::consumer::{BaseConsumer, Consumer as _};
@@ -287,9 +287,7 @@ impl TestApp {
 
 /// A consumer of a topic's first partitions, from their beginning.
 pub fn consumer(brokers: &str, topic: &str, partitions: i32) -> BaseConsumer {
-    let mut config = ClientConfig::new();
-    config.set("bootstrap.servers", brokers).set("group.id", "reader");
-    let consumer: BaseConsumer = config.create().unwrap();
+    let consumer: BaseConsumer = client_config(brokers).set("group.id", "reader").create().unwrap();
     let mut all = TopicPartitionList::new();
     for partition in 0..partitions {
         all.add_partition_offset(topic, partition, Offset::Beginning).unwrap();

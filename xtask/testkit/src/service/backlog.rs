@@ -4,6 +4,7 @@
 use super::app::{LIMIT, TestApp};
 use super::billing::query_column;
 use super::receiver::Receiver;
+use crate::kafka::client_config;
 use crate::kafka::gateway::{FETCH, Gateway, find};
 use crate::wait::{eventually, pass};
 use rdkafka::consumer::{BaseConsumer, Consumer as _};
@@ -67,8 +68,8 @@ impl Backlog {
 
     /// A fifth of each value is random hexadecimal digits, so it compresses to about a tenth.
     pub fn write(&self, app: &TestApp) {
-        let mut config = rdkafka::ClientConfig::new();
-        config.set("bootstrap.servers", &app.brokers).set("enable.idempotence", "true");
+        let mut config = client_config(&app.brokers);
+        config.set("enable.idempotence", "true");
 
         let producer: BaseProducer =
             config.set("compression.type", self.compression).create().unwrap();
@@ -187,8 +188,7 @@ pub async fn fetches_behind_backlog(compression: &'static str, late: &Backlog) -
 }
 
 fn read_first_partition(broker: &str, topic: &str, records: usize) {
-    let consumer: BaseConsumer = rdkafka::ClientConfig::new()
-        .set("bootstrap.servers", broker)
+    let consumer: BaseConsumer = client_config(broker)
         .set("group.id", topic)
         .set("enable.auto.commit", "false")
         .create()

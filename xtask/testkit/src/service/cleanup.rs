@@ -1,8 +1,8 @@
 //! Removes a test application's database and topics from the shared servers.
 //! A test's own servers are deleted whole.
 
+use crate::kafka::client_config;
 use crate::wait::LIMIT;
-use rdkafka::ClientConfig;
 use rdkafka::admin::{AdminClient, AdminOptions};
 use sqlx::{AssertSqlSafe, Connection as _, Executor as _, PgConnection};
 use std::sync::Mutex;
@@ -30,9 +30,7 @@ impl Cleanup {
     async fn run(&mut self) -> anyhow::Result<()> {
         let topics = self.topics.get_mut().unwrap();
         if !topics.is_empty() {
-            let mut config = ClientConfig::new();
-            let admin: AdminClient<_> =
-                config.set("bootstrap.servers", shared_brokers()).create()?;
+            let admin: AdminClient<_> = client_config(&shared_brokers()).create()?;
             let topics: Vec<_> = topics.iter().map(String::as_str).collect();
             admin.delete_topics(&topics, &AdminOptions::new()).await?;
         }

@@ -13,6 +13,10 @@ impl Values<'_> {
             _ => TlsPolicy::Verified,
         }
     }
+
+    pub(super) fn has_changing_address(&self) -> bool {
+        self.get(keys::POSTGRES_ADDRESS) == "changing"
+    }
 }
 
 /// The `[postgres]` table.
@@ -39,7 +43,7 @@ impl Postgres {
         Self {
             tls_policy: values.tls_policy(),
             has_durable_storage: values.get(keys::POSTGRES_STORAGE) == "durable",
-            has_changing_address: values.get(keys::POSTGRES_ADDRESS) == "changing",
+            has_changing_address: values.has_changing_address(),
             requires_own_users: values.is_production() && !shares_users,
             max_connections: narrow(values.get(keys::POSTGRES_MAX_CONNECTIONS)),
             truncate: match values.get(keys::POSTGRES_TRUNCATE) {

@@ -143,7 +143,7 @@ impl Nats {
             connection: NatsConnection::of(values, file),
             database: values.find(keys::NATS_DATABASE).cloned(),
             tls_policy: values.tls_policy(),
-            has_changing_address: values.get(keys::POSTGRES_ADDRESS) == "changing",
+            has_changing_address: values.has_changing_address(),
             state_file: path(keys::NATS_STATE_FILE)
                 .unwrap_or_else(|| file.with_file_name("operations.db")),
             bundle: path(keys::NATS_BUNDLE),

@@ -80,11 +80,12 @@ pub enum RepublishRefusal {
         "the preview timed out; it reads every event since the first match, so split the filter by destination, aggregate or time, or retry when the database is less busy"
     )]
     TimedOut,
-    /// These subscriptions, which are named with their numbers of keys, would apply an old event last.
+    /// These subscriptions would apply an old event last, each for this many ordering keys.
     #[error(
-        "old state could overwrite new at {0}, which lacks a selected event but has applied a later one; narrow the filter, or add `--out-of-order` if the subscription accepts late events"
+        "old state could overwrite new at {}, which lacks a selected event but has applied a later one; narrow the filter, or add `--out-of-order` if the subscription accepts late events",
+        with_counts(.0)
     )]
-    Reorders(String),
+    Reorders(Vec<(String, i64)>),
     /// The report does not exist or is unfinished.
     #[error("no finished verification report has this id; check the id, or verify the topic again")]
     NoReport,
@@ -101,6 +102,11 @@ pub enum RepublishRefusal {
     /// A reason that applies to every action.
     #[error(transparent)]
     Action(#[from] Refusal),
+}
+
+fn with_counts(subscriptions: &[(String, i64)]) -> String {
+    let named = |(name, keys): &(String, i64)| format!("{name} (aggregates affected: {keys})");
+    Vec::from_iter(subscriptions.iter().map(named)).join(" and ")
 }
 
 /// Creates and describes republishes.

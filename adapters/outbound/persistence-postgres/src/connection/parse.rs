@@ -68,10 +68,7 @@ pub(crate) fn parse(text: &str, policy: TlsPolicy) -> Result<Hosts, UrlError> {
 
         let mut tls = Tls::from_options(&options);
         tls.crl.clone_from(&crl);
-        tls.mode = effective_mode(mode, policy, &address, &tls, &mut parameters);
-        if demands_tls && !tls.is_required() && !address.is_socket() {
-            tls.mode = PgSslMode::Require;
-        }
+        tls.mode = effective_mode(mode, demands_tls, policy, &address, &tls, &mut parameters);
         if requires_tls && !tls.is_required() && !address.is_local() {
             return Err(UrlError::Unprotected);
         }
@@ -91,9 +88,11 @@ pub(crate) fn parse(text: &str, policy: TlsPolicy) -> Result<Hosts, UrlError> {
     Ok(hosts_of(endpoints, parameters))
 }
 
-/// The TLS mode for one host: the URL's `mode`, raised as far as the policy and the CA demand.
+/// The TLS mode for one host: the URL's `mode`, raised as far as the policy and the CA demand. A URL
+/// without a mode `demands_tls` if it has an older parameter for that.
 fn effective_mode(
     mode: Option<PgSslMode>,
+    demands_tls: bool,
     policy: TlsPolicy,
     address: &Address,
     tls: &Tls,
@@ -103,6 +102,7 @@ fn effective_mode(
     match mode {
         _ if address.is_socket() => PgSslMode::Disable,
         None if requires_tls || tls.system_roots => PgSslMode::VerifyFull,
+        None if demands_tls && !tls.is_required() => PgSslMode::Require,
         None => tls.mode,
         Some(PgSslMode::Require | PgSslMode::VerifyCa) if tls.system_roots => {
             parameters
@@ -193,7 +193,8 @@ fn is_postgresql(scheme: &str) -> bool {
     names.contains(&name) && driver.chars().all(|c| c.is_ascii_alphanumeric() || c == '_')
 }
 
-/// Takes `sslmode`, or `ssl` as asyncpg and JDBC spell it. In a libpq URL, `ssl` means less.
+/// Takes `sslmode`, or `ssl` as asyncpg and JDBC spell it. A libpq URL keeps its `ssl`, because there
+/// `ssl=true` does not ask for a verified certificate.
 fn take_ssl_mode(text: &str, parameters: &mut Parameters) -> Option<String> {
     let is_libpq = text.starts_with("postgres://") || text.starts_with("postgresql://");
     let mode = parameters.take("sslmode");

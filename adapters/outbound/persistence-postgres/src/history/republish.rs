@@ -109,12 +109,11 @@ impl Effect<Tx> for RepublishSelection {
         }
 
         // A count is null if the check was cut short. That is no certain harm, so it only warns.
-        let reordered = "SELECT string_agg(format('%s (aggregates affected: %s)', key, value), ' and ') \
+        let reordered = "SELECT key, value::bigint \
                            FROM countersign.outbox_republish, jsonb_each_text(out_of_order) \
                           WHERE bulk_id = $1 AND value IS NOT NULL";
-        if !self.allows_reordering
-            && let Some(subscriptions) = tx.scalar(sqlx::query(reordered).bind(id.as_str())).await?
-        {
+        let subscriptions = tx.all(sqlx::query(reordered).bind(id.as_str())).await?;
+        if !self.allows_reordering && !subscriptions.is_empty() {
             return Ok(Err(RepublishRefusal::Reorders(subscriptions)));
         }
 

@@ -108,13 +108,15 @@ impl Effect<Tx> for RepublishSelection {
             Some(_) => {}
         }
 
-        // A count is null if the check was cut short. That is no certain harm, so it only warns.
-        let reordered = "SELECT key, value::bigint \
-                           FROM countersign.outbox_republish, jsonb_each_text(out_of_order) \
-                          WHERE bulk_id = $1 AND value IS NOT NULL";
-        let subscriptions = tx.all(sqlx::query(reordered).bind(id.as_str())).await?;
-        if !self.allows_reordering && !subscriptions.is_empty() {
-            return Ok(Err(RepublishRefusal::Reorders(subscriptions)));
+        if !self.allows_reordering {
+            // A count is null if the check was cut short. That is no certain harm, so it only warns.
+            let reordered = "SELECT key, value::bigint \
+                               FROM countersign.outbox_republish, jsonb_each_text(out_of_order) \
+                              WHERE bulk_id = $1 AND value IS NOT NULL";
+            let subscriptions = tx.all(sqlx::query(reordered).bind(id.as_str())).await?;
+            if !subscriptions.is_empty() {
+                return Ok(Err(RepublishRefusal::Reorders(subscriptions)));
+            }
         }
 
         let mut outcome = self.arguments();

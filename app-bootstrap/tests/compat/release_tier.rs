@@ -3,10 +3,8 @@
 
 use crate::app::{TestApp, eventually};
 use crate::postgres::{column, execute, wait_for_sql_value};
-use crate::release::{released_binary, run};
+use crate::release::released_binary;
 use std::collections::BTreeMap;
-use std::path::Path;
-use std::process::{Child, Command};
 
 /// One test per language, which runs the release's client suite with a function of `clients`.
 macro_rules! client_suites {
@@ -30,46 +28,35 @@ client_suites!(unchanged_libraries, run_unchanged_suite);
 /// Many more than the topic has partitions, so that both relays have events to send.
 const AGGREGATES: u64 = 60;
 
-/// A relay of the released binary, which ends with the test.
-struct ReleasedRelay(Child);
-
-impl Drop for ReleasedRelay {
-    fn drop(&mut self) {
-        // Both fail only if the process has already ended.
-        let _ = self.0.kill();
-        let _ = self.0.wait();
-    }
-}
-
 #[tokio::test(flavor = "multi_thread")]
 async fn released_binary_relays_beside_the_current_one() {
-    let (binary, app) = (released_binary(), TestApp::new().await);
-    run(released(&binary, &app).arg("migrate"));
-    run(released(&binary, &app).args(["contracts", "publish"]));
-
-    let serve = || ReleasedRelay(released(&binary, &app).arg("serve").spawn().unwrap());
-    let mut old = serve();
+    let (released, mut app) = (released_binary(), TestApp::new().await);
+    app.binary = Some(released.clone());
+    app.run(&["migrate"]);
+    app.run(&["contracts", "publish"]);
+    let mut old = Some(app.serve());
 
     // Each round appends one event to every aggregate, with the round's number as its `total`.
     let mut rounds = 0;
-    let mut append_round = async || {
+    let mut append_round = async |app: &TestApp| {
         rounds += 1;
         let append = format!(
             r#"SELECT countersign.append('shop.order.placed', 'order-' || n, '{{"customer": "Ada", "total": "{rounds}", "lines": []}}')
                  FROM generate_series(1, {AGGREGATES}) n"#
         );
-        execute(&app, &append).await;
+        execute(app, &append).await;
     };
 
-    let wait_until_drained = async || {
-        wait_for_sql_value(&app, "SELECT count(*)::text FROM countersign.outbox_waiting", "0").await
+    let wait_until_drained = async |app: &TestApp| {
+        wait_for_sql_value(app, "SELECT count(*)::text FROM countersign.outbox_waiting", "0").await
     };
-    append_round().await;
-    wait_until_drained().await;
+    append_round(&app).await;
+    wait_until_drained(&app).await;
 
     // The schema changes under the running release, and the current relay takes a share of its
     // lanes, which are the parts of the outbox that go to one partition each.
-    append_round().await;
+    append_round(&app).await;
+    app.binary = None;
     app.run(&["migrate"]);
     app.run(&["contracts", "publish"]);
 
@@ -84,23 +71,23 @@ async fn released_binary_relays_beside_the_current_one() {
                JOIN countersign.outbox_window b ON b.worker = w.number AND b.written_at > '{since}'"
         );
         eventually("both relays send a batch", async || {
-            append_round().await;
+            append_round(&app).await;
             (column(&app, &senders).await == ["2"]).then_some(())
         })
         .await;
 
-        append_round().await;
-        crate::app::signal(old.0.id(), "-TERM");
-        assert!(old.0.wait().unwrap().success());
+        append_round(&app).await;
+        assert_eq!(old.take().unwrap().stop().await, Some(0));
 
         // A release must also start on the current schema, as after a rollback.
         if !restarted {
-            old = serve();
+            app.binary = Some(released.clone());
+            old = Some(app.serve());
         }
     }
 
-    append_round().await;
-    wait_until_drained().await;
+    append_round(&app).await;
+    wait_until_drained(&app).await;
     assert_eq!(current.stop().await, Some(0));
 
     assert_each_round_once_in_order(&app, rounds).await;
@@ -118,10 +105,4 @@ async fn assert_each_round_once_in_order(app: &TestApp, rounds: u64) {
     for (aggregate, order) in delivered {
         assert_eq!(order, Vec::from_iter(1..=rounds), "{aggregate}");
     }
-}
-
-fn released(binary: &Path, app: &TestApp) -> Command {
-    let mut command = Command::new(binary);
-    command.current_dir(app.path()).env("DATABASE_URL", &app.url);
-    command
 }
